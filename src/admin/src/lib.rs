@@ -75,7 +75,6 @@ use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
 use tokio_util::task::TaskTracker;
 
-pub use self::access::audit::AuditFile;
 pub use self::access::callers::Callers;
 pub use self::access::oidc::OidcError;
 pub use self::calls::descriptions;
@@ -206,7 +205,7 @@ impl Shared {
 #[derive(Debug, Default)]
 pub struct ServingOptions {
     /// The file for the audit lines, or `None` for the program's log.
-    pub audit_file: Option<AuditFile>,
+    pub audit_file: Option<raftgate_observe::AuditLog>,
     /// Whether the console is served.
     pub has_console: bool,
     /// The calls in flight. A restart closes this, which refuses further ones.
@@ -252,7 +251,7 @@ pub fn router_with_tasks(admin: AdminState, options: ServingOptions) -> (Router,
 
 /// Returns the background work, which also ends once the router is dropped.
 ///
-/// This list is separate from that in `server`, because the released [`router`] must start it too.
+/// This list is separate from that in `server`, because these tasks need the API's private state.
 fn tasks(shared: &Arc<Shared>) -> Vec<Task> {
     let weak = || Arc::downgrade(shared);
     let AdminState {

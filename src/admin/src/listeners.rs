@@ -9,7 +9,7 @@ use raftgate_table::{NodeListeners, OpenListener};
 
 use crate::{AdminState, cluster};
 
-/// An HTTP or HTTPS listener, with the settings that the released type lacks.
+/// An HTTP or HTTPS listener, with the routes that it serves.
 #[derive(Debug, Clone)]
 pub(crate) struct Listener {
     settings: cluster::Listener,

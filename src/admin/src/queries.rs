@@ -7,8 +7,7 @@ use raftgate_model::Revision;
 use raftgate_model::trial::{Progress, TrialId};
 use raftgate_observe::kept::KeptQuery;
 use raftgate_observe::{
-    AuditRecord, Counts, CredentialUses, ErrorGroup, Range, RequesterFilter, RouteFilter,
-    TailFilter,
+    AuditEntry, Counts, CredentialUses, ErrorGroup, Range, RequesterFilter, RouteFilter, TailFilter,
 };
 use raftgate_table::impact::Samples;
 use raftgate_upstream::census::UseReport;
@@ -27,7 +26,7 @@ raftgate_controllers::queries! {
     /// Requests the endpoints of a service.
     pub(crate) Endpoints(String) -> ServiceEndpoints;
     /// Requests up to this many audit lines.
-    pub(crate) Audit(usize) -> Vec<AuditRecord>;
+    pub(crate) Audit(usize) -> Vec<AuditEntry>;
     /// Requests the period whose audit lines are gone.
     pub(crate) AuditGap -> Option<Gap>;
     /// Starts a tail if necessary, and requests its new entries and the number of skipped ones.

@@ -48,9 +48,7 @@ pub(crate) async fn report(shared: Weak<Shared>, query: Bytes) -> RawReport {
 fn immediate_report(shared: &Shared, query: Received) -> RawReport {
     let metrics = &shared.admin.metrics;
     let poll_tail = |id, filter, requester| {
-        let polled = metrics
-            .tails
-            .poll_with_options(id, filter, requester, Instant::now());
+        let polled = metrics.tails.poll(id, filter, requester, Instant::now());
         let (entries, skipped) = polled.map_err(|error| error.to_string())?;
         let objects = serde_json::to_value(entries).and_then(serde_json::from_value);
         Ok((objects.map_err(|error| error.to_string())?, skipped))

@@ -1,8 +1,6 @@
 //! Checks where the secrets of a `Discovery` are sent.
 
-use raftgate_model::spec::{
-    ApiAccess, FieldError, Registry, RegistryServers, Secret, parse_discovery,
-};
+use raftgate_model::spec::{FieldError, Registry, RegistryServers, Secret, parse_discovery};
 use serde_json::Value;
 
 use crate::at;
@@ -25,38 +23,6 @@ pub(crate) fn check_kept_secrets(
     Err(vec![at(format!("/{field}"), not_kept(changed))])
 }
 
-/// Works like [`check_kept_secrets`] for Kubernetes, and returns the [`warning`].
-pub(crate) fn check_access(
-    access: &ApiAccess,
-    written: &Value,
-    stored: Option<Value>,
-) -> Result<Option<String>, Vec<FieldError>> {
-    let ApiAccess::Direct(servers, Some(token)) = access else {
-        return Ok(None);
-    };
-    check_secret(("token", token), servers, written, stored)
-}
-
-/// Checks the secret in the field `name` of a type that `Registry` lacks.
-pub(crate) fn check_secret(
-    (name, secret): (&str, &Secret),
-    servers: &RegistryServers,
-    written: &Value,
-    stored: Option<Value>,
-) -> Result<Option<String>, Vec<FieldError>> {
-    let changed = stored.and_then(|it| {
-        ["type", "addresses", "tls"]
-            .into_iter()
-            .find(|field| it[field] != written[field])
-    });
-    match changed {
-        Some(field) if matches!(secret, Secret::Kept { .. }) => {
-            Err(vec![at(format!("/{name}"), not_kept(field))])
-        }
-        _ => Ok(unencrypted(name, servers)),
-    }
-}
-
 /// Returns the reason why a stored secret cannot be kept if the field `changed` changes.
 pub(crate) fn not_kept(changed: &str) -> String {
     format!(
@@ -75,8 +41,14 @@ fn changed_destination(stored: &Registry, written: &Registry) -> Option<&'static
             ("servers", old.servers != new.servers),
             ("tls", old.tls != new.tls),
         ],
+        (Registry::Eureka(old), Registry::Eureka(new)) if old.path != new.path => {
+            return Some("addresses");
+        }
         _ => {
-            let (old, new) = stored.servers().zip(written.servers())?;
+            let new = written.servers()?;
+            let Some(old) = stored.servers() else {
+                return Some("addresses");
+            };
             [
                 ("addresses", old.addresses != new.addresses),
                 ("tls", old.tls != new.tls),

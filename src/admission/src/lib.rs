@@ -23,8 +23,8 @@ use raftgate_model::schema::respell::respelled;
 use raftgate_model::schema::walk::{self, FoundReference, references};
 use raftgate_model::spec::{
     self, AcmeIssuerSpec, CertificateResource, FieldError, ListenerSpec, PolicySpec, Registry,
-    RouteSettings, RouteSpec, ServiceSpec, canonical, check_bundle, parse_acme_issuer,
-    parse_certificate_resource, parse_consumer, parse_discovery, parse_policy,
+    RouteSpec, ServiceSpec, canonical, check_bundle, parse_acme_issuer, parse_certificate_resource,
+    parse_consumer, parse_discovery, parse_policy,
 };
 use raftgate_model::{Kind, ResourceKey};
 use raftgate_table::{Credential, credentials};
@@ -60,21 +60,21 @@ pub struct Document {
 #[derive(Debug)]
 pub enum Content {
     /// A route for requests.
-    Route(RouteSettings),
+    Route(RouteSpec),
     /// A route for whole connections.
     Stream(RouteSpec),
     /// A listener.
     Listener(Box<ListenerSpec>),
     /// A service.
-    Service(ServiceSpec, Box<spec::ServiceOptions>),
+    Service(Box<ServiceSpec>),
     /// A certificate, and its own chain if it has one.
     Certificate(CertificateResource, Option<Box<Admitted>>),
     /// An issuer of certificates.
     AcmeIssuer(Box<AcmeIssuerSpec>),
-    /// A registry other than Kubernetes.
+    /// A registry.
     Registry(Box<Registry>),
     /// A policy.
-    Policy(PolicySpec),
+    Policy(Box<PolicySpec>),
     /// The credentials of a consumer.
     Consumer(Vec<Credential>),
     /// Any other resource.
@@ -122,7 +122,7 @@ fn admit(
     // The stored form, if the kind protects its secrets itself.
     let mut protected = None;
     let (content, mut warnings) = match key.kind {
-        kind if let Some(read) = kind.settings_reader() => {
+        kind if let Some(read) = kind.route_reader() => {
             let parsed = read(&borrowed)?;
             (Content::Route(parsed.spec), parsed.warnings)
         }
@@ -130,21 +130,18 @@ fn admit(
             let parsed = spec::parse_stream_route(kind, &borrowed)?;
             (Content::Stream(parsed.spec), parsed.warnings)
         }
-        Kind::LISTENER => {
+        Kind::Listener => {
             let parsed = spec::parse_listener(spec)?;
             (Content::Listener(Box::new(parsed.spec)), parsed.warnings)
         }
         Kind::Service => {
-            let parsed = spec::parse_service_settings(spec)?;
+            let parsed = spec::parse_service(spec)?;
             services::check_kept_credentials(spec, || sealer.stored_document(key))?;
             if let Some(bundle) = spec.pointer(CA_CERTIFICATES).and_then(Value::as_str) {
                 check_bundle(bundle).map_err(|message| vec![at(CA_CERTIFICATES, message)])?;
             }
-            let (service, options) = parsed.spec;
-            (
-                Content::Service(service, Box::new(options)),
-                parsed.warnings,
-            )
+
+            (Content::Service(Box::new(parsed.spec)), parsed.warnings)
         }
         Kind::Certificate => {
             let resource = parse_certificate_resource(spec)?.spec;
@@ -158,28 +155,6 @@ fn admit(
             check_kept_token(spec, sealer.stored_document(key))?;
             (Content::AcmeIssuer(Box::new(parsed.spec)), parsed.warnings)
         }
-        Kind::Discovery if let Some(parsed) = spec::parse_kubernetes(spec) => {
-            let mut parsed = parsed?;
-            let stored = sealer.stored_document(key);
-            let warning = discoveries::check_access(&parsed.spec.access, spec, stored)?;
-            parsed.warnings.extend(warning);
-            (Content::Other, parsed.warnings)
-        }
-        Kind::Discovery if let Some(parsed) = spec::parse_eureka(spec) => {
-            let mut parsed = parsed?;
-            if let Some((_, password)) = &parsed.spec.login {
-                parsed.warnings.extend(discoveries::check_secret(
-                    ("password", password),
-                    &parsed.spec.servers,
-                    spec,
-                    sealer.stored_document(key),
-                )?);
-            }
-            (Content::Other, parsed.warnings)
-        }
-        Kind::Discovery if let Some(parsed) = spec::parse_docker(spec) => {
-            (Content::Other, parsed?.warnings)
-        }
         Kind::Discovery => {
             let mut parsed = parse_discovery(spec)?;
             let registry = parsed.spec.registry;
@@ -191,7 +166,7 @@ fn admit(
             let mut parsed = parse_policy(spec)?;
             let stored = sealer.stored_document(key).unwrap_or_default();
             parsed.warnings.extend(check_issuer_keys(spec, &stored)?);
-            (Content::Policy(parsed.spec), parsed.warnings)
+            (Content::Policy(Box::new(parsed.spec)), parsed.warnings)
         }
         Kind::Consumer => {
             let (hashed, warnings) = sealer.consumer(key, spec)?;

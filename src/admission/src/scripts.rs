@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use raftgate_identity::secrets::Keyring;
 use raftgate_model::Name;
-use raftgate_model::spec::{FieldError, parse_policy_settings};
+use raftgate_model::spec::{FieldError, parse_policy};
 use raftgate_table::open_policy_secrets;
 use serde_json::Value;
 
@@ -30,10 +30,10 @@ pub(crate) fn check_script(
     keyring: &Keyring,
     spent_micros: &AtomicU64,
 ) -> Result<Vec<String>, Vec<FieldError>> {
-    let mut parsed = parse_policy_settings(policy)?.spec;
+    let mut parsed = parse_policy(policy)?.spec;
     // The script reports its own secrets that stay sealed.
     drop(open_policy_secrets(name, &mut parsed, keyring));
-    let Some(script) = &parsed.1.script else {
+    let Some(script) = &parsed.script else {
         return Ok(Vec::new());
     };
     if Duration::from_micros(spent_micros.load(Ordering::Relaxed)) > WRITE_TIME_MAX {

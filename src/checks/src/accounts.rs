@@ -1,20 +1,20 @@
 //! Warnings about a change of an account. An overlap is reported only by the change that adds it.
 
-use raftgate_model::access::{Account, AccountDocument, Role, Scope, matches_pattern};
+use raftgate_model::access::{Account, AccountSpec, Role, Scope, matches_pattern};
 use raftgate_model::{Kind, Name, Selection, State};
 
 use crate::findings::Findings;
 use crate::{Fact, Finding, codes};
 
 /// Returns the warnings for giving the account `name` the document `new`.
-pub fn of(name: &Name, new: &AccountDocument, state: &State) -> Findings {
-    let old = state.access().get(name).and_then(Account::whole);
+pub fn of(name: &Name, new: &AccountSpec, state: &State) -> Findings {
+    let old = state.access().get(name).and_then(Account::spec);
     let others = state
         .access()
         .accounts_after(None)
         .filter(|it| it.name != *name);
     let others: Vec<_> = others
-        .filter_map(|it| Some((&it.name, it.whole()?)))
+        .filter_map(|it| Some((&it.name, it.spec()?)))
         .collect();
     let mut warnings = of_entries(new);
     for list in &LISTS {
@@ -40,7 +40,7 @@ pub fn of(name: &Name, new: &AccountDocument, state: &State) -> Findings {
 
 /// Returns a warning if the account `name` leaves routes behind when it is deleted.
 pub fn of_deletion(name: &Name, state: &State) -> Option<Finding> {
-    let scope = state.access().get(name)?.whole().and_then(editors_scope)?;
+    let scope = state.access().get(name)?.spec().and_then(editors_scope)?;
     let own = Selection::default()
         .with_prefixes(&scope.prefixes)
         .with_kinds(Kind::is_route);
@@ -51,8 +51,8 @@ pub fn of_deletion(name: &Name, state: &State) -> Option<Finding> {
 /// A list of an account whose entries can overlap with those of other accounts.
 struct List {
     noun: &'static str,
-    entries: fn(&AccountDocument) -> &[String],
-    overlaps: fn(&String, &AccountDocument) -> bool,
+    entries: fn(&AccountSpec) -> &[String],
+    overlaps: fn(&String, &AccountSpec) -> bool,
     effect: &'static str,
 }
 
@@ -73,47 +73,45 @@ const LISTS: [List; 6] = [
     },
     List {
         noun: "subject",
-        entries: |own| &own.spec.subjects,
-        overlaps: |subject, other| other.spec.subjects.contains(subject),
+        entries: |own| &own.subjects,
+        overlaps: |subject, other| other.subjects.contains(subject),
         effect: FIRST_WINS,
     },
     List {
         noun: "subject pattern",
-        entries: |own| &own.options.subject_patterns,
+        entries: |own| &own.subject_patterns,
         overlaps: |own, other| {
-            let mut patterns = other.options.subject_patterns.iter();
-            other.options.matches(own) || patterns.any(|it| matches_pattern(own, it))
+            let mut patterns = other.subject_patterns.iter();
+            other.matches(own) || patterns.any(|it| matches_pattern(own, it))
         },
         effect: FIRST_WINS,
     },
     List {
         noun: "group",
-        entries: |own| &own.spec.groups,
-        overlaps: |group, other| other.spec.groups.contains(group),
+        entries: |own| &own.groups,
+        overlaps: |group, other| other.groups.contains(group),
         effect: FIRST_WINS,
     },
     List {
         noun: "certificate",
-        entries: |own| &own.spec.certificates,
-        overlaps: |name, other| other.spec.certificates.contains(name),
+        entries: |own| &own.certificates,
+        overlaps: |name, other| other.certificates.contains(name),
         effect: FIRST_WINS,
     },
 ];
 
-fn writing_scope(account: &AccountDocument) -> Option<&Scope> {
+fn writing_scope(account: &AccountSpec) -> Option<&Scope> {
     account
-        .spec
         .scope
         .as_ref()
-        .filter(|_| account.spec.role != Role::Viewer)
+        .filter(|_| account.role != Role::Viewer)
 }
 
-fn editors_scope(account: &AccountDocument) -> Option<&Scope> {
+fn editors_scope(account: &AccountSpec) -> Option<&Scope> {
     account
-        .spec
         .scope
         .as_ref()
-        .filter(|_| account.spec.role == Role::Editor)
+        .filter(|_| account.role == Role::Editor)
 }
 
 /// Names the stored resources that `old` may write and `new` may not.
@@ -135,15 +133,14 @@ fn listed(names: impl Iterator<Item: Into<Fact>>) -> Option<Fact> {
 }
 
 /// Finds the entries that have another effect than they seem to.
-fn of_entries(account: &AccountDocument) -> Findings {
+fn of_entries(account: &AccountSpec) -> Findings {
     let mut found = Findings::default();
     let starred = account
-        .spec
         .subjects
         .iter()
         .filter(|subject| subject.contains('*'));
     found.add(starred.map(|subject| codes::literal_star(format!("{subject:?}"))));
-    let prefixes = account.spec.scope.iter().flat_map(|scope| &scope.prefixes);
+    let prefixes = account.scope.iter().flat_map(|scope| &scope.prefixes);
     found.add(
         prefixes
             .filter(|prefix| !prefix.ends_with(['-', '.', '_']))
@@ -153,10 +150,9 @@ fn of_entries(account: &AccountDocument) -> Findings {
 }
 
 /// Finds the entries that have no effect on a node without an OpenID provider.
-pub fn unusable(account: &AccountDocument, has_oidc: bool) -> Findings {
-    let spec = &account.spec;
-    let needs_oidc =
-        spec.subjects.len() + spec.groups.len() + account.options.subject_patterns.len() > 0;
+pub fn unusable(account: &AccountSpec, has_oidc: bool) -> Findings {
+    let spec = account;
+    let needs_oidc = spec.subjects.len() + spec.groups.len() + account.subject_patterns.len() > 0;
     let mut found = Findings::default();
     found.add((needs_oidc && !has_oidc).then(codes::account_needs_oidc));
     found

@@ -1,7 +1,6 @@
 //! Checks that certificates are valid and will be presented, and that HTTPS routes have one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, UNIX_EPOCH};
 
 use raftgate_admission::Content;
 use raftgate_model::{Kind, Name, hostname};
@@ -145,7 +144,7 @@ pub fn without_any(table: &Snapshot, listeners: &[FileListener], has_tried: bool
         table
             .all_rules()
             .any(|rule| listener.serves(rule.listeners()))
-            .then(|| code((Kind::LISTENER, listener.name()), remedy))
+            .then(|| code((Kind::Listener, listener.name()), remedy))
     };
     secured.filter_map(check).collect()
 }
@@ -158,7 +157,7 @@ fn issuers(change: &Change, found: &mut Findings) -> Option<()> {
             .listeners
             .iter()
             .any(|listener| listener.is_secured)
-            || change.written.has(Kind::LISTENER)
+            || change.written.has(Kind::Listener)
     };
     for Document { key, content, .. } in &change.written.documents {
         match content {

@@ -34,8 +34,8 @@ fn bindings(change: &Change, found: &mut Findings) -> Option<()> {
 
 /// Returns the written listeners, or `None` if there is none or no cluster.
 fn written(change: &Change) -> Option<BTreeSet<&str>> {
-    (change.place.node.is_some() && change.written.has(Kind::LISTENER))
-        .then(|| change.written.names(Kind::LISTENER))
+    (change.place.node.is_some() && change.written.has(Kind::Listener))
+        .then(|| change.written.names(Kind::Listener))
 }
 
 /// Finds the routes of teams that named a listener before it was reserved.
@@ -54,7 +54,7 @@ fn reservations(change: &Change, found: &mut Findings) -> Option<()> {
                 routes.find_map(|route| Some((route, table.team_without(name, &route.name)?)))
         {
             found.push(codes::listener_not_granted(
-                (Kind::LISTENER, name),
+                (Kind::Listener, name),
                 route,
                 Fact::unscoped(team.as_str()),
             ));
@@ -80,9 +80,9 @@ fn ports(change: &Change, found: &mut Findings) -> Option<()> {
             None => sharing.push((name.as_str(), spec)),
             Some((older, _)) if written.contains(name.as_str()) || written.contains(older) => {
                 found.push(codes::port_taken(
-                    (Kind::LISTENER, name),
+                    (Kind::Listener, name),
                     spec.bind_port,
-                    (Kind::LISTENER, older),
+                    (Kind::Listener, older),
                 ));
             }
             Some(_) => {}
@@ -102,8 +102,8 @@ fn ports(change: &Change, found: &mut Findings) -> Option<()> {
             pair.filter(|pair| pair.iter().any(|name| written.contains(name)))
         {
             found.push(codes::udp_port_shared(
-                (Kind::LISTENER, one),
-                (Kind::LISTENER, other),
+                (Kind::Listener, one),
+                (Kind::Listener, other),
                 *port,
             ));
         }
@@ -114,7 +114,7 @@ fn ports(change: &Change, found: &mut Findings) -> Option<()> {
 /// Finds the other routes that name a listener which is deleted, or gets another protocol.
 fn lost_routes(change: &Change, found: &mut Findings) -> Option<()> {
     let removed = change.effect.removed.as_ref()?;
-    for key in change.keys().filter(|key| key.kind == Kind::LISTENER) {
+    for key in change.keys().filter(|key| key.kind == Kind::Listener) {
         let table = change.after()?;
         let name = key.name.as_str();
         let role = table
@@ -157,10 +157,7 @@ fn redirects(change: &Change, found: &mut Findings) -> Option<()> {
 /// listener then has both.
 fn bypassed_redirect(change: &Change, listener: &OpenListener) -> Option<Finding> {
     let table = change.effect.removed.as_ref().map(|_| &change.live);
-    let all = change
-        .written
-        .routes()
-        .map(|(key, route)| (key, &route.spec));
+    let all = change.written.routes();
     let is_written = |key: &ResourceKey| all.clone().any(|(other, _)| other == key);
     let find = |test: fn(&RouteSpec) -> bool| {
         let found = all

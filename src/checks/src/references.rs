@@ -38,7 +38,7 @@ impl References {
     /// Records a written resource and the references in it.
     pub(crate) fn add(&mut self, key: &ResourceKey, content: &Content, found: Vec<FoundReference>) {
         if key.kind.info().if_deleted.is_some() {
-            let protocol = if let Content::Service(spec, _) = content {
+            let protocol = if let Content::Service(spec) = content {
                 Some(spec.protocol)
             } else {
                 None

@@ -47,7 +47,7 @@ pub struct Present<'a> {
 pub fn is_relevant(key: &ResourceKey) -> bool {
     matches!(
         key.kind,
-        Kind::Certificate | Kind::AcmeIssuer | Kind::Consumer | Kind::LISTENER
+        Kind::Certificate | Kind::AcmeIssuer | Kind::Consumer | Kind::Listener
     )
 }
 
@@ -72,7 +72,7 @@ impl Present<'_> {
         let mut risks = self.lost_certificates(of_tls.collect(), is_changed);
         risks.extend(of_kind(Kind::Certificate).filter_map(|it| self.older_certificate(it)));
         risks.extend(
-            of_kind(Kind::LISTENER)
+            of_kind(Kind::Listener)
                 .flat_map(|operation| of_listener(self.state, operation, self.now)),
         );
         let past = past_consumers(self.state);
@@ -250,7 +250,7 @@ pub fn of_credentials(state: &State, operations: &[Operation], now: Timestamp) -
     });
     let listeners = operations
         .iter()
-        .filter(|operation| operation.key().kind == Kind::LISTENER);
+        .filter(|operation| operation.key().kind == Kind::Listener);
     risks
         .chain(listeners.flat_map(|operation| of_listener(state, operation, now)))
         .collect()

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgate_model::managed::ManagedBy;
-use raftgate_model::spec::{Filter, LimitKey, PathMatch, PathMatchType, RouteSpec, Rule};
+use raftgate_model::spec::{Filter, LimitKey, PathMatch, PathMatchType, Protocol, RouteSpec, Rule};
 use raftgate_model::template::Template;
 use raftgate_model::{Kind, Name, ResourceKey};
 use raftgate_table::{Conflict, Others};
@@ -55,7 +55,7 @@ fn precedence(change: &Change, found: &mut Findings) -> Option<()> {
         change
             .written
             .routes()
-            .map(|(key, route)| (key.clone(), route.spec.clone())),
+            .map(|(key, route)| (key.clone(), route.clone())),
     );
     let covered = table.shadowed_by_expressions(&routes, others);
     let shadowed = table.shadowed_after(routes, others);
@@ -93,8 +93,8 @@ fn captures(change: &Change, found: &mut Findings) -> Option<()> {
     };
     for (key, route) in change.written.routes() {
         let table = change.surroundings()?;
-        for rule in &route.spec.rules {
-            let policies = policies_of(&route.spec, rule).filter_map(|name| table.policy(name));
+        for rule in &route.rules {
+            let policies = policies_of(route, rule).filter_map(|name| table.policy(name));
             for (policy, path) in
                 policies.flat_map(|policy| rule.matches.iter().map(move |one| (policy, &one.path)))
             {
@@ -126,17 +126,13 @@ fn backends(change: &Change, found: &mut Findings) -> Option<()> {
                 .policy(name)
                 .is_none_or(|policy| policy.spec.respond.is_some() || table.has_script(name))
         };
-        for (index, rule) in (0_u32..).zip(&route.spec.rules) {
+        for (index, rule) in (0_u32..).zip(&route.rules) {
             let has = |is_wanted: fn(&Filter) -> bool| rule.filters.iter().any(is_wanted);
             if rule.backend_refs.is_empty()
-                && !route
-                    .options
-                    .get(&index)
-                    .is_some_and(|options| options.is_not_found)
+                && !rule.is_not_found()
                 && !has(|filter| matches!(filter, Filter::RequestRedirect(_)))
-                && (!route.spec.policies.is_empty()
-                    || has(|filter| matches!(filter, Filter::Policy(_))))
-                && !policies_of(&route.spec, rule).any(may_respond)
+                && (!route.policies.is_empty() || has(|filter| matches!(filter, Filter::Policy(_))))
+                && !policies_of(route, rule).any(may_respond)
             {
                 found.push(codes::missing_backend(key, index));
             }
@@ -152,22 +148,18 @@ fn tcp_services(change: &Change, found: &mut Findings) -> Option<()> {
         change
             .written
             .services()
-            .map(|(key, _, options)| (&key.name, options)),
+            .map(|(key, spec)| (&key.name, spec.protocol)),
     );
-    let options = |name: &Name| {
+    let protocol = |name: &Name| {
         written
             .get(name)
             .copied()
-            .or_else(|| Some(change.live.service_options(name)?))
+            .or_else(|| Some(change.live.service(name)?.spec.protocol))
     };
     for (key, route) in change.written.routes() {
-        let mut backends = route
-            .spec
-            .rules
-            .iter()
-            .flat_map(|rule| rule.backend_refs.iter());
+        let mut backends = route.rules.iter().flat_map(|rule| rule.backend_refs.iter());
         let refusing =
-            backends.find(|backend| options(&backend.name).is_some_and(|options| options.is_tcp));
+            backends.find(|backend| protocol(&backend.name).is_some_and(Protocol::is_stream));
         found.add(
             refusing.map(|backend| codes::requests_to_tcp(key, (Kind::Service, &backend.name))),
         );
@@ -183,13 +175,9 @@ fn containers(change: &Change, found: &mut Findings) -> Option<()> {
             .get(key)
             .is_none_or(|stored| ManagedBy::of(&stored.spec).is_none())
     });
-    for (key, host) in routes.flat_map(|(key, route)| {
-        route
-            .spec
-            .hostnames
-            .iter()
-            .map(move |host| (key, host.as_str()))
-    }) {
+    for (key, host) in
+        routes.flat_map(|(key, route)| route.hostnames.iter().map(move |host| (key, host.as_str())))
+    {
         for discovery in state.resources_after(Kind::Discovery, None) {
             let Ok(name) = Name::new(&format!("{}_{host}", discovery.key.name)) else {
                 continue;

@@ -39,7 +39,7 @@ fn ports(change: &Change, found: &mut Findings) -> Option<()> {
         ..
     } in &change.written.documents
     {
-        if let Content::Service(spec, _) = content
+        if let Content::Service(spec) = content
             && let Some(discovery) = spec
                 .discovery
                 .as_ref()

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use itertools::iproduct;
-use raftgate_model::spec::{AccessRule, Filter, Guard, Place, Sections};
+use raftgate_model::spec::{AccessRule, Filter, Guard, Place, PolicySpec};
 use raftgate_model::{Kind, Name, ResourceKey, State, hostname};
 use raftgate_table::witness::FileListener;
 use raftgate_table::{AttachedPolicy, CompiledRule, Snapshot};
@@ -206,26 +206,26 @@ impl<'a> Site<'a> {
             let covers = |place: &Place| place.has_host(host) && place.has_path(path);
             let applying = |name| {
                 table
-                    .sections(name)
-                    .filter(|own| own.spec.enabled && table.place_of(name).is_none_or(covers))
+                    .policy_spec(name)
+                    .filter(|own| own.enabled && table.place_of(name).is_none_or(covers))
             };
             let mut checks = iproduct!(
                 chain.iter().copied().filter_map(applying),
                 [Guard::Access, Guard::ExternalAuth, Guard::Script]
             );
             applying(policy).is_some()
-                && !checks.any(|(sections, guard)| tells_users_apart(sections, guard))
+                && !checks.any(|(spec, guard)| tells_users_apart(spec, guard))
         })
     }
 }
 
 /// Returns true if a section admits only some users. One rule of `access` that every user meets admits them all.
-fn tells_users_apart(sections: Sections<'_>, guard: Guard) -> bool {
+fn tells_users_apart(spec: &PolicySpec, guard: Guard) -> bool {
     let names_users = |rule: &AccessRule| {
         let mut claims = rule.claims.iter().map(|own| own.claim.0.trim_matches('/'));
         !(rule.groups.is_empty() && rule.consumers.is_empty())
             || claims.any(|claim| !COMMON_CLAIMS.contains(&claim))
     };
-    let mut rules = sections.spec.access.iter().flatten();
-    sections.protects(guard) && (guard != Guard::Access || rules.all(names_users))
+    let mut rules = spec.access.iter().flatten();
+    spec.protects(guard) && (guard != Guard::Access || rules.all(names_users))
 }

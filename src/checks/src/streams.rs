@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use raftgate_model::hostname::intersect;
-use raftgate_model::spec::{ALL_LISTENERS, ListenerRole};
+use raftgate_model::spec::{ALL_LISTENERS, ListenerRole, Protocol};
 use raftgate_model::{Kind, Name, ResourceKey};
 use raftgate_table::policy::{Section, section_for_requests};
 use raftgate_table::{AttachedPolicy, Attachment, CompiledRule, NodeListeners, Snapshot};
@@ -38,7 +38,7 @@ fn routes(change: &Change, found: &mut Findings) -> Option<()> {
             .map(|route| &route.key)
             .filter(|key| key.kind.is_stream_route()),
     );
-    let services = BTreeSet::from_iter(written.services().map(|(key, ..)| &key.name));
+    let services = BTreeSet::from_iter(written.services().map(|(key, _)| &key.name));
     let policies = written.names(Kind::Policy);
     let may_close =
         services.len() + policies.len() > 0 && change.live.stream_routes().next().is_some();
@@ -105,7 +105,7 @@ impl Route<'_> {
         } = *self;
         let hosts = Vec::from_iter(rule.hostnames());
         let is_served = |covered: &String| {
-            key.kind == Kind::TLS_ROUTE
+            key.kind == Kind::TlsRoute
                 && (hosts.is_empty() || hosts.iter().any(|host| intersect(host, covered)))
         };
         let closes = |policy: AttachedPolicy| {
@@ -135,11 +135,11 @@ impl Route<'_> {
             .map(|backend| &backend.name);
         let is_udp = |name| {
             self.table
-                .service_options(name)
-                .is_some_and(|options| options.is_udp)
+                .service(name)
+                .is_some_and(|service| service.spec.protocol == Protocol::Udp)
         };
         let mut existing = names.filter(|name| self.table.service(name).is_some());
-        let wrong = existing.find(|name| is_udp(name) != (self.key.kind == Kind::UDP_ROUTE))?;
+        let wrong = existing.find(|name| is_udp(name) != (self.key.kind == Kind::UdpRoute))?;
         Some(codes::wrong_transport(self.key, (Kind::Service, wrong)))
     }
 
@@ -150,7 +150,7 @@ impl Route<'_> {
             .rule
             .backend_refs
             .iter()
-            .filter(|_| self.key.kind == Kind::UDP_ROUTE);
+            .filter(|_| self.key.kind == Kind::UdpRoute);
         let endpoints = backends
             .filter_map(|backend| self.table.service(&backend.name))
             .flat_map(|own| own.endpoints());
@@ -170,7 +170,7 @@ impl Route<'_> {
                 Some(codes::udp_loop(
                     self.key,
                     address.to_string(),
-                    (Kind::LISTENER, listener.name()),
+                    (Kind::Listener, listener.name()),
                 ))
             })
     }
@@ -181,7 +181,7 @@ impl Route<'_> {
         let Route {
             key, rule, table, ..
         } = *self;
-        if key.kind != Kind::UDP_ROUTE {
+        if key.kind != Kind::UdpRoute {
             return Vec::new();
         }
         let unnamed = table
@@ -216,8 +216,8 @@ impl Route<'_> {
         let serving = self.serving(rule);
         let named = Vec::from_iter(rule.listeners().iter().map(AsRef::as_ref));
         let (protocol, claims) = match key.kind {
-            Kind::TCP_ROUTE => ("TCP", named.clone()),
-            Kind::UDP_ROUTE => ("UDP", named.clone()),
+            Kind::TcpRoute => ("TCP", named.clone()),
+            Kind::UdpRoute => ("UDP", named.clone()),
             _ => ("TLS", rule.hostnames().collect()),
         };
         if let Some(name) = named
@@ -256,7 +256,7 @@ impl Route<'_> {
                 && other.address.port() != 0
                 && own.any(|own| own.address == other.address && own.hostname == other.hostname)
         })?;
-        let listener = (Kind::LISTENER, https.name());
+        let listener = (Kind::Listener, https.name());
         if self.rule.hostnames().next().is_none() {
             return Some(codes::stream_without_hosts(self.key, listener));
         }

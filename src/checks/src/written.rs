@@ -7,7 +7,7 @@ use raftgate_admission::{self as admission, Content};
 use raftgate_model::intent::Intent;
 use raftgate_model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use raftgate_model::managed::ManagedBy;
-use raftgate_model::spec::{ALL_LISTENERS, RouteSettings, ServiceOptions, ServiceSpec};
+use raftgate_model::spec::{ALL_LISTENERS, RouteSpec, ServiceSpec};
 use raftgate_model::{Kind, ResourceKey, State, hostname};
 use raftgate_table::RouteOutline;
 use raftgate_table::witness::FileListener;
@@ -93,7 +93,7 @@ impl Written {
             listeners: listeners.to_vec(),
         };
         let listeners: &[String] = match &content {
-            Content::Route(RouteSettings { spec, .. }) => {
+            Content::Route(spec) => {
                 self.route_count += 1;
                 self.pattern_count += spec.pattern_count();
                 self.outlines
@@ -131,7 +131,7 @@ impl Written {
         document.bytes
     }
 
-    pub(crate) fn routes(&self) -> impl Iterator<Item = (&ResourceKey, &RouteSettings)> + Clone {
+    pub(crate) fn routes(&self) -> impl Iterator<Item = (&ResourceKey, &RouteSpec)> + Clone {
         self.documents
             .iter()
             .filter_map(|document| match &document.content {
@@ -141,11 +141,11 @@ impl Written {
     }
 
     /// Returns the services.
-    pub fn services(&self) -> impl Iterator<Item = (&ResourceKey, &ServiceSpec, &ServiceOptions)> {
+    pub fn services(&self) -> impl Iterator<Item = (&ResourceKey, &ServiceSpec)> {
         self.documents
             .iter()
             .filter_map(|document| match &document.content {
-                Content::Service(spec, options) => Some((&document.key, spec, &**options)),
+                Content::Service(spec) => Some((&document.key, &**spec)),
                 _ => None,
             })
     }
@@ -183,7 +183,7 @@ impl Written {
 
     /// Reports the bindings to listeners that neither `exist` nor are written.
     pub(crate) fn check_bindings(&self, exist: impl Fn(&str) -> bool, found: &mut Findings) {
-        let written = std::cell::LazyCell::new(|| self.names(Kind::LISTENER));
+        let written = std::cell::LazyCell::new(|| self.names(Kind::Listener));
         let missing = self
             .bindings
             .iter()

@@ -155,7 +155,7 @@ impl Reporter {
 
     async fn send(&mut self) -> bool {
         while let Some(mut report) = self.unsent.front().cloned() {
-            if KnownBug::usage_counted_twice() {
+            if KnownBug::UsageCountedTwice.is_on() {
                 report.id.sender = fastrand::u64(..);
             }
             if !self.node.has_leader() || !self.write(&Entry::Report(report)).await {

@@ -165,7 +165,7 @@ impl<'a> Planner<'a, '_> {
             fields.remove("trustedProxies");
             fields.remove("hideNames");
         }
-        self.add(Kind::LISTENER, &ingress.owner, &self.host_suffix(), spec)
+        self.add(Kind::Listener, &ingress.owner, &self.host_suffix(), spec)
             .map_err(|it| format!("is not valid ({it})"))
     }
 
@@ -219,7 +219,7 @@ impl<'a> Planner<'a, '_> {
         )?;
         let spec = json!({"hostnames": [self.host], "listeners": [listener],
             "rules": [{"backendRefs": [{"name": service}]}]});
-        self.add(Kind::TLS_ROUTE, &ingress.owner, &self.host_suffix(), spec)
+        self.add(Kind::TlsRoute, &ingress.owner, &self.host_suffix(), spec)
             .map(drop)
     }
 }

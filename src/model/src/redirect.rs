@@ -106,6 +106,7 @@ impl HttpsRedirect {
             (HttpsRedirect::Matching(port) | HttpsRedirect::Port(port), _) => Some(port),
         };
         let redirect = RequestRedirect {
+            url: None,
             scheme: Some(RedirectScheme::Https),
             hostname: None,
             path: None,
@@ -203,6 +204,7 @@ mod tests {
         port: Option<u16>,
     ) -> RequestRedirect {
         RequestRedirect {
+            url: None,
             scheme,
             hostname: hostname.map(str::to_owned),
             path: None,

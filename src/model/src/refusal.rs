@@ -49,7 +49,8 @@ pub struct Unserved {
 pub fn is_refusal(rule: &Rule) -> bool {
     let is_marked =
         |it: &Filter| matches!(it, Filter::Policy(it) if it.enabled && it.name.as_str() == MARK);
-    rule.backend_refs.is_empty() && matches!(&*rule.filters, [only] if is_marked(only))
+    rule.backend_refs.is_empty()
+        && matches!(&*rule.filters, [only] | [only, Filter::WrittenIndexes(_)] if is_marked(only))
 }
 
 /// Returns true if a refusal with this path precedes exact paths and templates too.

@@ -93,12 +93,6 @@ pub struct AccessEntry {
     /// The reason for the rejection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
-}
-
-/// The later fields of a request, which the released [`AccessEntry`] lacks.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct AccessOptions {
     /// The cache's result: hit, stale, revalidated, miss or bypass.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache: Option<&'static str>,
@@ -127,68 +121,32 @@ pub struct AccessOptions {
     /// The seconds for which the request has waited for an endpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wait_duration: Option<f64>,
-}
-
-impl AccessOptions {
-    /// Adds the outcome of a request whose response had this `status`.
-    pub fn with_outcome(self, outcome: RequestOutcome, status: u16) -> AccessOptions {
-        AccessOptions {
-            result: Some(outcome.result.as_str()),
-            side: outcome.side.map(Side::as_str),
-            counted_status: Some(outcome.status).filter(|counted| *counted != status),
-            ..self
-        }
-    }
-}
-
-/// A completed request.
-#[derive(Debug, Clone, Serialize, JsonSchema)]
-#[schemars(rename = "AccessEntry")]
-pub struct WithOptions<E> {
-    /// The fields of every request.
-    #[serde(flatten)]
-    pub entry: E,
-    /// The later fields.
-    #[serde(flatten)]
-    pub options: AccessOptions,
-}
-
-/// The headers that a policy's `telemetry` records, by their names in lower case.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct RecordedHeaders {
-    /// The request's headers.
+    /// The request's headers that a policy's `telemetry` records, by their names in lower case.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(skip)]
     pub request_headers: BTreeMap<String, String>,
-    /// The response's headers.
+    /// The response's headers that a policy's `telemetry` records.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(skip)]
     pub response_headers: BTreeMap<String, String>,
 }
 
-/// All fields of one line.
-#[derive(Debug, Clone, Serialize)]
-pub struct LogLine<E> {
-    /// The fields of every request.
-    #[serde(flatten)]
-    pub entry: E,
-    /// The later fields.
-    #[serde(flatten)]
-    pub options: AccessOptions,
-    /// The recorded headers.
-    #[serde(flatten)]
-    pub headers: RecordedHeaders,
+impl AccessEntry {
+    /// Adds the outcome of the request.
+    pub fn set_outcome(&mut self, outcome: RequestOutcome) {
+        self.result = Some(outcome.result.as_str());
+        self.side = outcome.side.map(Side::as_str);
+        self.counted_status = Some(outcome.status).filter(|counted| *counted != self.status);
+    }
 }
 
-impl<E> LogLine<E> {
-    /// Creates a line without recorded headers.
-    pub fn new(entry: E, options: AccessOptions) -> LogLine<E> {
-        let headers = RecordedHeaders::default();
-        LogLine {
-            entry,
-            options,
-            headers,
-        }
-    }
+/// The headers that a policy's `telemetry` records, by their names in lower case.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RecordedHeaders {
+    /// The request's headers.
+    pub request_headers: BTreeMap<String, String>,
+    /// The response's headers.
+    pub response_headers: BTreeMap<String, String>,
 }
 
 /// The format of the access log's lines.

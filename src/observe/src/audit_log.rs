@@ -49,19 +49,6 @@ pub struct AuditEntry {
     /// The number of similar refusals since the previous line.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub count: Option<u64>,
-}
-
-impl LogEntry for AuditEntry {
-    const LOG: &'static str = "audit log";
-}
-
-/// An entry with the fields that the released [`AuditEntry`] cannot gain.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
-pub struct AuditRecord {
-    /// The other fields.
-    #[serde(flatten)]
-    pub entry: AuditEntry,
     /// Whether the write succeeded without changing anything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unchanged: bool,
@@ -70,6 +57,6 @@ pub struct AuditRecord {
     pub endpoint: Option<String>,
 }
 
-impl LogEntry for AuditRecord {
-    const LOG: &'static str = AuditEntry::LOG;
+impl LogEntry for AuditEntry {
+    const LOG: &'static str = "audit log";
 }

@@ -8,7 +8,7 @@
 
 use std::io::Write as _;
 
-use crate::{AccessEntry, LogLine};
+use crate::AccessEntry;
 
 const MONTHS: [&str; 12] = [
     "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
@@ -18,8 +18,7 @@ const MONTHS: [&str; 12] = [
 const FIELD_BYTES_MAX: usize = 900;
 const LINE_BYTES_MAX: usize = 3100;
 
-pub(super) fn append(lines: &mut Vec<u8>, line: &LogLine<AccessEntry>) {
-    let entry = &line.entry;
+pub(super) fn append(lines: &mut Vec<u8>, entry: &AccessEntry) {
     let start = lines.len();
     word(lines, &entry.client);
     lines.extend(b" - ");
@@ -43,12 +42,7 @@ pub(super) fn append(lines: &mut Vec<u8>, line: &LogLine<AccessEntry>) {
     for header in [&entry.referer, &entry.user_agent] {
         quoted(lines, header.as_deref().unwrap_or_default());
     }
-    let headers = &line.headers;
-    for (name, value) in headers
-        .request_headers
-        .iter()
-        .chain(&headers.response_headers)
-    {
+    for (name, value) in entry.request_headers.iter().chain(&entry.response_headers) {
         if lines.len() - start > LINE_BYTES_MAX {
             quoted(lines, "...");
             break;
@@ -116,7 +110,6 @@ fn escape(lines: &mut Vec<u8>, text: &str, special: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::AccessOptions;
 
     fn line(change: impl FnOnce(&mut AccessEntry)) -> String {
         let mut entry = AccessEntry {
@@ -132,7 +125,7 @@ mod tests {
         };
         change(&mut entry);
         let mut lines = Vec::new();
-        append(&mut lines, &LogLine::new(entry, AccessOptions::default()));
+        append(&mut lines, &entry);
         String::from_utf8(lines).unwrap()
     }
 

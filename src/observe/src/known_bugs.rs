@@ -42,6 +42,17 @@ pub enum KnownBug {
     WatchSkipsBacklog,
     /// A node trusts its own copy of the accounts, so a lagging node accepts a revoked token.
     RevocationUnchecked,
+    /// A cached response counts as fetched when it arrives, so that a purge misses the
+    /// fetches in flight.
+    PurgeMissesFetches,
+    /// A repeated report of usage gets a new ID.
+    UsageCountedTwice,
+    /// A node does not report that it receives no changes (I13).
+    ReceptionUnnoticed,
+    /// A drain does not wait for the requests that are still in a guard.
+    DrainSkipsGuards,
+    /// A node keeps serving a trial without the leader (I14).
+    GrantNeverExpires,
 }
 
 impl KnownBug {
@@ -64,6 +75,11 @@ impl KnownBug {
             KnownBug::RestartForgets => "restart-forgets",
             KnownBug::WatchSkipsBacklog => "watch-skips-backlog",
             KnownBug::RevocationUnchecked => "revocation-unchecked",
+            KnownBug::PurgeMissesFetches => "purge-misses-fetches",
+            KnownBug::UsageCountedTwice => "usage-counted-twice",
+            KnownBug::ReceptionUnnoticed => "reception-unnoticed",
+            KnownBug::DrainSkipsGuards => "drain-skips-guards",
+            KnownBug::GrantNeverExpires => "grant-never-expires",
         }
     }
 
@@ -71,33 +87,6 @@ impl KnownBug {
     #[cfg(feature = "known-bugs")]
     pub fn is_on(self) -> bool {
         selected() == self.name()
-    }
-
-    /// Returns true if a cached response counts as fetched when it arrives, so that a purge misses the
-    /// fetches in flight. It is not a variant, because this type is released.
-    pub fn purge_misses_fetches() -> bool {
-        selected() == "purge-misses-fetches"
-    }
-
-    /// Returns true if a repeated report of usage gets a new ID.
-    pub fn usage_counted_twice() -> bool {
-        selected() == "usage-counted-twice"
-    }
-
-    /// Returns true if a node does not report that it receives no changes (I13).
-    pub fn reception_unnoticed() -> bool {
-        selected() == "reception-unnoticed"
-    }
-
-    /// Returns true if a drain does not wait for the requests that are still in a guard.
-    pub fn drain_skips_guards() -> bool {
-        selected() == "drain-skips-guards"
-    }
-
-    /// Returns true if a node keeps serving a trial without the leader (I14).
-    #[inline]
-    pub fn grant_never_expires() -> bool {
-        cfg!(feature = "known-bugs") && selected() == "grant-never-expires"
     }
 
     /// Crashes on a route called `poison`, if the bug `abort-PHASE` or `panic-PHASE` is on. The phases

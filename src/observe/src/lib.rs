@@ -31,10 +31,8 @@ mod whole_lines;
 
 pub use self::log_throttle::LogThrottle;
 pub use self::scheduling_monitor::{SchedulingGap, SchedulingMonitor};
-pub use access_log::{
-    AccessEntry, AccessLog, AccessOptions, LogFormat, LogLine, RecordedHeaders, WithOptions,
-};
-pub use audit_log::{AuditEntry, AuditLog, AuditRecord};
+pub use access_log::{AccessEntry, AccessLog, LogFormat, RecordedHeaders};
+pub use audit_log::{AuditEntry, AuditLog};
 pub use background::{Background, within_patience};
 pub use consumer_use::{CredentialUses, PendingUses};
 pub use counted_routes::{COUNTED_ROUTES_MAX, CountedRoutes, OTHER_ROUTES};
@@ -45,8 +43,7 @@ pub use machine::Machine;
 pub use metrics::{Counter, CounterVec, Gauge, GaugeVec, Histogram, HistogramVec, Metrics};
 pub use otlp::{
     Call, ExportKeys, ExportSettings, LoadTls, OtlpProtocol, Propagator, Propagators, Sampler,
-    Signal, Span, Step, StepKind, Timeline, TlsFiles, Trace, TraceOptions, Traces, TracesError,
-    Variables,
+    Signal, Span, Step, StepKind, TlsFiles, Trace, TraceOptions, Traces, TracesError, Variables,
 };
 pub use outcome::{CLIENT_LEFT, RequestOutcome, RequestResult, Side};
 pub use recent_errors::{ErrorExample, ErrorGroup, ErrorKind, ErrorOrigins};
@@ -73,12 +70,12 @@ impl RequestSinks {
     }
 
     /// Passes a line to each destination of the access log.
-    pub fn log(&self, line: LogLine<AccessEntry>, trace: Option<Trace>) {
+    pub fn log(&self, line: AccessEntry, trace: Option<Trace>) {
         if let Some(traces) = &self.traces {
             traces.log(&line, trace);
         }
         if let Some(log) = &self.access_log {
-            log.record_line(line);
+            log.record(line);
         }
     }
 }

@@ -19,7 +19,6 @@ use rustix::fs::OFlags;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use super::access_log::{AccessOptions, LogLine, RecordedHeaders};
 use super::log_throttle::LogThrottle;
 use super::metrics::Counter;
 use super::whole_lines::WholeLines;
@@ -41,10 +40,10 @@ pub trait LogEntry: Serialize + Send + 'static {
 }
 
 /// A function that adds an entry's line to a batch.
-type Append<E> = fn(&mut Vec<u8>, &LogLine<E>);
+type Append<E> = fn(&mut Vec<u8>, &E);
 
 enum Message<E> {
-    Entry(LogLine<E>),
+    Entry(E),
     /// A request to write, with a sender that the writer drops afterwards.
     Flush(Option<oneshot::Sender<()>>),
 }
@@ -162,12 +161,7 @@ impl<E: LogEntry> LineLog<E> {
 
     /// Queues an entry, or counts it as dropped if the queue is full.
     pub fn record(&self, entry: E) {
-        self.record_line(LogLine::new(entry, AccessOptions::default()));
-    }
-
-    /// Works like [`LineLog::record`], with further fields.
-    pub(super) fn record_line(&self, line: LogLine<E>) {
-        if self.entries.try_send(Message::Entry(line)).is_err() {
+        if self.entries.try_send(Message::Entry(entry)).is_err() {
             self.dropped.inc();
         }
     }
@@ -255,15 +249,9 @@ fn write_all<W: Write, E: LogEntry>(
     }
 }
 
-pub(super) fn append_json<E: LogEntry>(lines: &mut Vec<u8>, line: &LogLine<E>) {
+pub(super) fn append_json<E: LogEntry>(lines: &mut Vec<u8>, line: &E) {
     let begin = lines.len();
-    let written =
-        if line.options == AccessOptions::default() && line.headers == RecordedHeaders::default() {
-            serde_json::to_writer(&mut *lines, &line.entry)
-        } else {
-            serde_json::to_writer(&mut *lines, line)
-        };
-    match written {
+    match serde_json::to_writer(&mut *lines, line) {
         Ok(()) => lines.push(b'\n'),
         Err(_) => lines.truncate(begin),
     }
@@ -301,12 +289,12 @@ mod tests {
 
     #[test]
     fn a_cost_is_logged_without_a_cache_or_a_trial() {
-        let options = AccessOptions {
+        let entry = AccessEntry {
             cost: Some(7),
-            ..AccessOptions::default()
+            ..entry("/")
         };
         let mut line = Vec::new();
-        append_json(&mut line, &LogLine::new(entry("/"), options));
+        append_json(&mut line, &entry);
         assert!(line.ends_with(b"\"cost\":7}\n"));
     }
 

@@ -63,12 +63,11 @@ impl fmt::Debug for Sampling {
 }
 
 /// Generates [`Metrics`] and its constructor from one declaration per family.
-///
-/// A new family is marked `hidden`, because the released API of [`Metrics`] must not grow.
+
 macro_rules! families {
     ($(
         $(#[doc = $doc:literal])+
-        $field:ident : $type:ident = $name:literal $([$($label:literal),+])? $(, $hidden:ident)? ;
+        $field:ident : $type:ident = $name:literal $([$($label:literal),+])? ;
     )+) => {
         /// Handles to all metric families of this node. Clones share the families.
         #[derive(Debug, Clone)]
@@ -81,7 +80,7 @@ macro_rules! families {
             /// The consumers that have their own label in `policy_refusals`.
             pub counted_consumers: CountedRoutes,
             pub(super) named_routes: Arc<NamedRoutes>,
-            /// The standard lock, because released methods return its guard.
+
             pub(super) traffic: Arc<std::sync::Mutex<Traffic>>,
             /// The clients that follow this node's requests.
             pub tails: Arc<Tails>,
@@ -93,7 +92,7 @@ macro_rules! families {
             pub(super) export: Arc<super::otlp::CurrentExport>,
             pub(super) created: SystemTime,
             sampling: Arc<Mutex<Sampling>>,
-            $( $(#[doc = $doc])+ $(#[doc($hidden)])? pub $field: $type, )+
+            $( $(#[doc = $doc])+  pub $field: $type, )+
         }
 
         impl Metrics {
@@ -127,7 +126,7 @@ families! {
     /// Completed requests by outcome, including gRPC errors and responses that were cut off. `result` is
     /// succeeded, refused, failed, broken or abandoned. `side` is the responsible one: client, policy,
     /// gateway or endpoint. It is empty for a success.
-    request_results: CounterVec = "raftgate_request_results_total" ["route", "service", "result", "side"], hidden;
+    request_results: CounterVec = "raftgate_request_results_total" ["route", "service", "result", "side"];
     /// Time from the request headers to the end of the response.
     request_duration: Histogram = "raftgate_request_duration_seconds";
     /// Time from the request headers to the end of the response, for requests routed to a service.
@@ -151,7 +150,7 @@ families! {
     /// Bytes that TCP, TLS and UDP routes have passed on. `direction` is to_backend or to_client.
     stream_bytes: CounterVec = "raftgate_stream_bytes_total" ["kind", "route", "direction"];
     /// Datagrams that UDP routes have dropped. `reason` is no_flow, overflow, too_large or unreachable.
-    datagrams_dropped: CounterVec = "raftgate_datagrams_dropped_total" ["reason"], hidden;
+    datagrams_dropped: CounterVec = "raftgate_datagrams_dropped_total" ["reason"];
     /// 1 for each `Listener` resource that this node does not serve. `state` is PortUnavailable,
     /// NotAllowed or Conflicted. Any listener with `http3` can also be UdpUnavailable or UdpBlocked.
     listener_failed: GaugeVec = "raftgate_listener_failed" ["listener", "state"];
@@ -200,19 +199,19 @@ families! {
     /// Expiry of each token that is still valid and was created for more than 14 days, as Unix time.
     token_expiry: GaugeVec = "raftgate_token_expiry_timestamp_seconds" ["account", "token"];
     /// Bytes of the bodies that are kept for buffering, retries and mirrors. `medium` is memory or disk.
-    buffered_bytes: GaugeVec = "raftgate_buffered_bytes" ["medium"], hidden;
+    buffered_bytes: GaugeVec = "raftgate_buffered_bytes" ["medium"];
     /// Bodies that were streamed although their service buffers. `direction` is request or response, and
     /// `reason` is memory, disk, client_share, free_space or error.
-    buffering_skipped: CounterVec = "raftgate_buffering_skipped_total" ["service", "direction", "reason"], hidden;
+    buffering_skipped: CounterVec = "raftgate_buffering_skipped_total" ["service", "direction", "reason"];
     /// Trace spans. `result` is exported, failed (rejected by the collector, or not reachable) or
     /// overflow (dropped before sending).
     spans: CounterVec = "raftgate_spans_total" ["result"];
     /// Lines of the access log for the collector. `result` has the same values as for spans.
-    pushed_log_records: CounterVec = "raftgate_pushed_log_records_total" ["result"], hidden;
+    pushed_log_records: CounterVec = "raftgate_pushed_log_records_total" ["result"];
     /// Data points of metrics for the collector. `result` has the same values as for spans.
-    pushed_points: CounterVec = "raftgate_pushed_points_total" ["result"], hidden;
+    pushed_points: CounterVec = "raftgate_pushed_points_total" ["result"];
     /// Signals (traces, metrics and logs) that do not fully reach their collector.
-    exports_failing: Gauge = "raftgate_exports_failing", hidden;
+    exports_failing: Gauge = "raftgate_exports_failing";
     /// Connection attempts to backends, including health checks. `result` is opened or failed.
     upstream_connects: CounterVec = "raftgate_upstream_connects_total" ["service", "result"];
     /// Unix time at which an endpoint stopped receiving requests. Only excluded endpoints have a
@@ -256,11 +255,11 @@ families! {
     /// 1 if the last reload was refused, or has changed a key that needs a restart.
     reload_incomplete: Gauge = "raftgate_reload_incomplete";
     /// Background tasks that have panicked, and do no more work until the node restarts.
-    tasks_panicked: Gauge = "raftgate_tasks_panicked", hidden;
+    tasks_panicked: Gauge = "raftgate_tasks_panicked";
     /// Issuers whose keys could not be fetched three times in a row, and introspection endpoints that have just failed.
     issuers_failing: Gauge = "raftgate_issuers_failing";
     /// Revocation lists that have expired, will soon, or cannot be read.
-    revocation_lists_outdated: Gauge = "raftgate_revocation_lists_outdated", hidden;
+    revocation_lists_outdated: Gauge = "raftgate_revocation_lists_outdated";
     /// The amount that requests at this node have used of a quota.
     quota_used: CounterVec = "raftgate_quota_used_total" ["policy"];
     /// Quotas that have no room for further callers.
@@ -270,9 +269,9 @@ families! {
     /// Requests that a service has passed to its fallback.
     fallbacks: CounterVec = "raftgate_fallbacks_total" ["service"];
     /// Requests, calls and connections that are waiting for an endpoint.
-    waiting_requests: Gauge = "raftgate_waiting_requests", hidden;
+    waiting_requests: Gauge = "raftgate_waiting_requests";
     /// Ended waits for an endpoint. `result` is released, timed_out, abandoned, or full (too many were waiting).
-    waits: CounterVec = "raftgate_waits_total" ["service", "result"], hidden;
+    waits: CounterVec = "raftgate_waits_total" ["service", "result"];
     /// Retries and fallbacks that were impossible. `reason` is body, method, retry_after, deadline or budget.
     retries_skipped: CounterVec = "raftgate_retries_skipped_total" ["service", "reason"];
     /// Consumers' keys and passwords that are in use, and expire within 7 days.
@@ -306,7 +305,7 @@ families! {
     /// Expiry of each certificate that ACME should keep valid, as Unix time in seconds; 0 if there is none.
     acme_certificate_expiry: GaugeVec = "raftgate_acme_certificate_expiry_seconds" ["certificate"];
     /// New hosts of routes whose DNS records have failed the check of `pointsTo`.
-    acme_waiting_for_dns: Gauge = "raftgate_acme_hosts_waiting_for_dns", hidden;
+    acme_waiting_for_dns: Gauge = "raftgate_acme_hosts_waiting_for_dns";
     /// Attempts of this node to obtain a certificate, by result: issued, refused or interrupted.
     acme_attempts: CounterVec = "raftgate_acme_attempts_total" ["result"];
     /// Resources that this node cannot serve; `/v1/table` gives the reasons.

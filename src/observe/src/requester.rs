@@ -16,7 +16,7 @@ pub struct Requester<'a> {
     pub consumer: &'a str,
 }
 
-/// The conditions that the released [`super::TailFilter`] lacks.
+/// The conditions on a request's sender.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct RequesterFilter {
     /// The start of the ID.

@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{AccessEntry, AccessOptions, Requester, RequesterFilter, RouteFilter, WithOptions};
+use super::{AccessEntry, Requester, RequesterFilter, RouteFilter};
 
 /// The maximum number of tails on a node.
 const TAILS_MAX: usize = 8;
@@ -120,26 +120,18 @@ pub struct Tail {
     /// The number of entries that may be added before the next poll.
     room: AtomicU64,
     skipped: AtomicU64,
-    entries: Mutex<Vec<WithOptions<Tailed>>>,
+    entries: Mutex<Vec<Tailed>>,
     polled_at: Mutex<Instant>,
 }
 
 impl Tail {
     /// Adds an entry for which [`Tails::reserve`] has returned this tail.
-    pub fn push(&self, entry: &AccessEntry) {
-        let entry = Tailed {
-            entry: entry.clone(),
-            ..Tailed::default()
-        };
-        self.push_with(entry, AccessOptions::default());
-    }
-
-    /// Works like [`Tail::push`], and adds the fields of the cache.
-    pub fn push_with(&self, mut entry: Tailed, options: AccessOptions) {
+    pub fn push(&self, mut entry: Tailed) {
         entry.entry.user_agent = None;
         entry.entry.referer = None;
-        let mut entries = self.entries.lock();
-        entries.push(WithOptions { entry, options });
+        entry.entry.request_headers.clear();
+        entry.entry.response_headers.clear();
+        self.entries.lock().push(entry);
     }
 
     /// The host and the sender are details, so a tail that filters by them needs details even to count.
@@ -158,7 +150,7 @@ impl Tail {
         taken.is_ok()
     }
 
-    fn take(&self, now: Instant) -> (Vec<WithOptions<Tailed>>, u64) {
+    fn take(&self, now: Instant) -> (Vec<Tailed>, u64) {
         let mut polled_at = self.polled_at.lock();
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut polled_at, now));
         let earned = (elapsed.as_secs_f64() * LINES_PER_SECOND as f64) as u64;
@@ -238,24 +230,9 @@ impl Tails {
         &self,
         id: u64,
         filter: TailFilter,
-        now: Instant,
-    ) -> Result<(Vec<AccessEntry>, u64), TailError> {
-        let (lines, skipped) =
-            self.poll_with_options(id, filter, RequesterFilter::default(), now)?;
-        Ok((
-            lines.into_iter().map(|line| line.entry.entry).collect(),
-            skipped,
-        ))
-    }
-
-    /// Works like [`Tails::poll`], with the later conditions and fields.
-    pub fn poll_with_options(
-        &self,
-        id: u64,
-        filter: TailFilter,
         requester: RequesterFilter,
         now: Instant,
-    ) -> Result<(Vec<WithOptions<Tailed>>, u64), TailError> {
+    ) -> Result<(Vec<Tailed>, u64), TailError> {
         self.change(|tails| {
             tails.retain(|tail| tail.id == id || !tail.is_expired(now));
             if tails.iter().all(|tail| tail.id != id) {

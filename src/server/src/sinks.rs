@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use raftgate_config::NodeConfig;
 use raftgate_observe::{
-    AccessEntry, AccessLog, AuditRecord, LineLog, LogEntry, Metrics, RequestSinks,
+    AccessEntry, AccessLog, AuditEntry, LineLog, LogEntry, Metrics, RequestSinks,
 };
 use tokio::sync::watch;
 use tokio::task;
@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(super) struct Sinks {
     /// The access log, which a reload can replace.
     access_log: watch::Sender<Opened<AccessEntry>>,
-    audit_log: Opened<AuditRecord>,
+    audit_log: Opened<AuditEntry>,
     /// The exporter, which a reload can replace.
     exporter: Option<Exporter>,
     reopening: task::JoinSet<()>,
@@ -74,7 +74,7 @@ impl Sinks {
     }
 
     /// Returns the audit log's file, if there is one.
-    pub(super) fn audit_log(&self) -> Option<LineLog<AuditRecord>> {
+    pub(super) fn audit_log(&self) -> Option<LineLog<AuditEntry>> {
         self.audit_log.as_ref().map(|(log, _)| log.clone())
     }
 

@@ -5,7 +5,7 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use raftgate_admin::{AdminState, AuditFile, Callers, Phase, Secured, ServingOptions};
+use raftgate_admin::{AdminState, Callers, Phase, Secured, ServingOptions};
 use raftgate_base::limits::Limits;
 use raftgate_base::task::Task;
 use raftgate_config::{NodeConfig, Settings};
@@ -317,7 +317,7 @@ impl Prepared {
     fn serving_options(&self, joined: &Joined) -> ServingOptions {
         let config = &self.config;
         ServingOptions {
-            audit_file: joined.sinks.audit_log().map(AuditFile::Records),
+            audit_file: joined.sinks.audit_log(),
             has_console: config.admin.console,
             running: Default::default(),
             has_restarted: joined.has_restarted,

@@ -202,8 +202,8 @@ impl Matched {
         others
             .filter(|attached| snapshot.can_refuse(attached))
             .filter(|attached| {
-                !snapshot
-                    .sections_of(attached)
+                !attached
+                    .spec()
                     .is_some_and(|sections| sections.hides_nothing())
             })
             .map(|attached| attached.name)
@@ -223,7 +223,7 @@ impl Matched {
                 discovery.service.as_deref()?.split(':').next()
             };
             let is_known = rule.scope.is_of_ingress
-                && (!rule.rule.backend_refs.is_empty() || rule.is_not_found());
+                && (!rule.rule.backend_refs.is_empty() || rule.rule.is_not_found());
             is_known.then(|| rule.rule.backend_refs.iter().map(without_port).collect())?
         };
         let both = services(&self.rule).zip(services(other));

@@ -62,20 +62,11 @@ impl Snapshot {
             Compiled::Detached(_) => {
                 Err("the detached route is missing or differs from its resource")
             }
-            Compiled::Policy(policy, modifiers)
-                if self.policies.modifiers.get(&policy.name) != modifiers.as_ref() =>
-            {
-                Err("the policy's header modifiers differ")
-            }
-            Compiled::Policy(policy, _) => match self.policy(&policy.name) {
+            Compiled::Policy(policy) => match self.policy(&policy.name) {
                 Some(present) if *present == policy => Ok(()),
                 _ => Err("the policy is missing or differs from its resource"),
             },
-            Compiled::Consumer(consumer, .., keys)
-                if *keys != *self.consumers().signing_keys(&consumer.name) =>
-            {
-                Err("the consumer's signing keys differ")
-            }
+
             Compiled::Consumer(consumer, ..) => match self.consumers().get(&consumer.name) {
                 Some(present) if *present == consumer => Ok(()),
                 _ => Err("the consumer is missing or differs from its resource"),
@@ -91,18 +82,8 @@ impl Snapshot {
                 Some(present) if *present == issuer => Ok(()),
                 _ => Err("the issuer is missing or differs from its resource"),
             },
-            Compiled::Service(service, options)
-                if self.service(&service.id.name).is_some()
-                    && self.service_options(&service.id.name) != options.as_ref() =>
-            {
-                Err("the service's options differ")
-            }
-            Compiled::Service(service, options) => match self.service(&resource.key.name) {
-                Some(present)
-                    if *present == with_endpoints(&service, options.as_deref(), state).0 =>
-                {
-                    Ok(())
-                }
+            Compiled::Service(service) => match self.service(&resource.key.name) {
+                Some(present) if *present == with_endpoints(&service, state).0 => Ok(()),
                 Some(_) => Err("the service differs from its resource"),
                 None => Err("the service is missing"),
             },

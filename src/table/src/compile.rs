@@ -9,14 +9,13 @@ use std::sync::Arc;
 use std::thread;
 
 use raftgate_identity::secrets::Keyring;
-use raftgate_model::kinds::SettingsReader;
+use raftgate_model::kinds::RouteReader;
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::refusal::is_refusal;
 use raftgate_model::spec::{
-    Document, Expiries, FieldError, Filter, HeaderModifier, Parsed, PolicyOptions, PolicyRef,
-    RouteSettings, Rule, ServiceOptions, SigningKey, expiries, parse_consumer_settings,
-    parse_issuer_settings, parse_listener, parse_policy_settings, parse_service_settings,
-    parse_stream_settings,
+    Document, Expiries, FieldError, Filter, Parsed, PolicyRef, RouteSpec, Rule, expiries,
+    parse_acme_issuer, parse_consumer, parse_listener, parse_policy, parse_service,
+    parse_stream_route,
 };
 use raftgate_model::trial::TrialId;
 use raftgate_model::{Kind, Name, Resource, Revision, managed};
@@ -31,9 +30,7 @@ use super::certificates::compile_certificate;
 use super::consumers::{Consumer, FoundBy};
 use super::generated::set_backends;
 use super::index::key::ANY_HOST;
-use super::index::rule::{
-    CompiledRoute, CompiledRule, Scope, Service, ServiceId, Unusual, UsualCounter,
-};
+use super::index::rule::{CompiledRoute, CompiledRule, Scope, Service, ServiceId, UsualCounter};
 use super::listeners::ListenerResource;
 use super::policy_secrets::{open_credentials, open_policy_secrets, open_signing_keys};
 use super::unreadable;
@@ -42,14 +39,14 @@ use super::unreadable;
 #[derive(Debug)]
 pub(super) enum Compiled {
     Route(Arc<CompiledRoute>),
-    Service(Arc<Service>, Option<Arc<ServiceOptions>>),
+    Service(Arc<Service>),
     /// The chain that a `Certificate` contains, and the certificate that it requests.
     Certificate(Option<Certificate>, Option<Arc<Request>>),
     AcmeIssuer(Arc<Issuer>),
     /// A valid `Discovery` resource. Only the node that watches the registry uses its content.
     Discovery,
-    Policy(Arc<Policy>, Option<Arc<PolicyOptions>>),
-    Consumer(Arc<Consumer>, FoundBy, Expiries, Box<[SigningKey]>),
+    Policy(Arc<Policy>),
+    Consumer(Arc<Consumer>, FoundBy, Expiries),
     /// A listener, and the name by which routes can use it.
     Listener(Name, Arc<ListenerResource>),
     Stream(Arc<CompiledRoute>),
@@ -112,15 +109,13 @@ pub(super) fn run_in_parallel<A, B: Send>(
 
 /// Compiles a resource, using `keyring` to decrypt its secrets.
 pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
-    if let Kind::Unknown(code) = resource.key.kind
-        && !Kind::ALL.contains(&resource.key.kind)
-    {
+    if let Kind::Unknown(code) = resource.key.kind {
         return (
             Compiled::Nothing,
             Some(format!("kind {code} is not known to this version").into()),
         );
     }
-    if let Some(read) = resource.key.kind.settings_reader() {
+    if let Some(read) = resource.key.kind.route_reader() {
         KnownBug::crash_on_poison("compiling", resource.key.name.as_str());
         return match compile_any_route(resource, read) {
             (Compiled::Route(route), reason) if managed::is_detached(&resource.spec) => {
@@ -134,12 +129,12 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
         Err(error) => return not_json(&error),
     };
     match resource.key.kind {
-        Kind::Service => match parse_service_settings(&document) {
+        Kind::Service => match parse_service(&document) {
             Ok(parsed) => {
-                let (mut spec, mut options) = parsed.spec;
-                let reason = open_credentials(&resource.key.name, &mut options, keyring).err();
-                if let Some(credentials) = &options.credentials {
-                    credentials.add_to_check(&mut spec);
+                let mut spec = parsed.spec;
+                let reason = open_credentials(&resource.key.name, &mut spec, keyring).err();
+                if let Some(credentials) = &spec.credentials {
+                    credentials.add_to_check(&mut spec.health_check);
                 }
                 // A trial's version has its own pools, health and breaker.
                 let trial = TrialId::of_revision(resource.revision);
@@ -148,23 +143,20 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
                     created_revision: trial.map_or(resource.created_revision, TrialId::revision),
                 };
                 (
-                    Compiled::Service(
-                        Arc::new(Service {
-                            id,
-                            spec,
-                            all_endpoints: None,
-                            held: Box::default(),
-                            awaits_registry: false,
-                        }),
-                        unless_default(options),
-                    ),
+                    Compiled::Service(Arc::new(Service {
+                        id,
+                        spec,
+                        all_endpoints: None,
+                        held: Box::default(),
+                        awaits_registry: false,
+                    })),
                     reason.map(Arc::from),
                 )
             }
             Err(errors) => unreadable::replace(resource, &errors),
         },
         Kind::Certificate => compile_certificate(resource, &document, keyring),
-        Kind::AcmeIssuer => match parse_issuer_settings(&document) {
+        Kind::AcmeIssuer => match parse_acme_issuer(&document) {
             Ok(parsed) => {
                 let issuer = Issuer::new(resource.key.name.clone(), resource.revision, parsed.spec);
                 (Compiled::AcmeIssuer(Arc::new(issuer)), None)
@@ -175,28 +167,25 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
             Ok(_) => (Compiled::Discovery, None),
             Err(errors) => unreadable::replace(resource, &errors),
         },
-        Kind::Policy => match parse_policy_settings(&document) {
+        Kind::Policy => match parse_policy(&document) {
             Ok(mut parsed) => {
                 let reason =
                     open_policy_secrets(&resource.key.name, &mut parsed.spec, keyring).err();
-                let (spec, modifiers) = parsed.spec;
+                let spec = parsed.spec;
                 let policy = Policy {
                     name: resource.key.name.clone(),
                     created_revision: resource.created_revision,
                     spec,
                 };
-                (
-                    Compiled::Policy(Arc::new(policy), unless_default(modifiers)),
-                    reason.map(Arc::from),
-                )
+                (Compiled::Policy(Arc::new(policy)), reason.map(Arc::from))
             }
             Err(errors) => unreadable::replace(resource, &errors),
         },
-        Kind::Consumer => match parse_consumer_settings(&document) {
+        Kind::Consumer => match parse_consumer(&document) {
             Ok(parsed) => {
                 let name = resource.key.name.clone();
-                let (spec, mut signing_keys) = parsed.spec;
-                let reason = open_signing_keys(&name, &mut signing_keys, keyring)
+                let mut spec = parsed.spec;
+                let reason = open_signing_keys(&name, &mut spec.signing_keys, keyring)
                     .err()
                     .map(Arc::from);
                 let created_revision = resource.created_revision;
@@ -214,14 +203,13 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
                         }),
                         found_by,
                         expiries(&document),
-                        signing_keys,
                     ),
                     reason,
                 )
             }
             Err(errors) => unreadable::replace(resource, &errors),
         },
-        Kind::LISTENER => match parse_listener(&document) {
+        Kind::Listener => match parse_listener(&document) {
             Ok(Parsed { spec, .. }) => {
                 let created_revision = resource.created_revision;
                 (
@@ -237,7 +225,7 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
             }
             Err(errors) => unreadable::replace(resource, &errors),
         },
-        kind if kind.is_stream_route() => match parse_stream_settings(kind, &(&document).into()) {
+        kind if kind.is_stream_route() => match parse_stream_route(kind, &(&document).into()) {
             Ok(parsed) => (
                 Compiled::Stream(Arc::new(compile_route(resource, parsed.spec))),
                 None,
@@ -251,10 +239,6 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
     }
 }
 
-fn unless_default<T: Default + PartialEq>(value: T) -> Option<Arc<T>> {
-    (value != T::default()).then(|| Arc::new(value))
-}
-
 fn not_json(error: &serde_json::Error) -> Compilation {
     (
         Compiled::Nothing,
@@ -262,14 +246,14 @@ fn not_json(error: &serde_json::Error) -> Compilation {
     )
 }
 
-fn compile_any_route(resource: &Resource, read: SettingsReader) -> Compilation {
+fn compile_any_route(resource: &Resource, read: RouteReader) -> Compilation {
     let document: Document<'_> = match serde_json::from_slice(&resource.spec) {
         Ok(document) => document,
         Err(error) => return not_json(&error),
     };
     match read(&document) {
         Ok(mut parsed) => {
-            set_backends(resource, &mut parsed.spec.spec);
+            set_backends(resource, &mut parsed.spec);
             (
                 Compiled::Route(Arc::new(compile_route(resource, parsed.spec))),
                 None,
@@ -280,20 +264,12 @@ fn compile_any_route(resource: &Resource, read: SettingsReader) -> Compilation {
 }
 
 /// Compiles a route from its parsed spec.
-pub(super) fn compile_route(resource: &Resource, settings: RouteSettings) -> CompiledRoute {
-    let RouteSettings { mut spec, options } = settings;
-    for index in options.keys() {
-        let rule = spec.rules.get_mut(*index as usize);
-        if let Some(rule) = rule.filter(|rule| rule.filters.is_empty()) {
-            rule.filters = [Filter::ResponseHeaderModifier(HeaderModifier::default())].into();
-        }
-    }
-    let unusual = (!options.is_empty()).then(|| Unusual::Options(options));
+pub(super) fn compile_route(resource: &Resource, spec: RouteSpec) -> CompiledRoute {
     let owner = ManagedBy::of(&resource.spec);
     let scope = Arc::new(Scope {
         is_managed: owner.is_some(),
         is_of_ingress: owner.is_some_and(|owner| owner.kind == "Ingress"),
-        ..scope(spec.hostnames, spec.listeners, unusual)
+        ..scope(spec.hostnames, spec.listeners, None)
     });
     let policies = spec.policies;
     let age = managed::age(resource);
@@ -342,7 +318,7 @@ fn with_policies(mut rule: Rule, policies: &[Name]) -> Rule {
 pub(super) fn scope(
     mut hostnames: Vec<String>,
     listeners: Vec<String>,
-    unusual: Option<Unusual>,
+    error: Option<&str>,
 ) -> Scope {
     if hostnames.is_empty() {
         hostnames.push(ANY_HOST.to_owned());
@@ -354,7 +330,7 @@ pub(super) fn scope(
     Scope {
         hostnames,
         listeners,
-        unusual: unusual.map(Box::new),
+        error: error.map(|text| Box::new(text.into())),
         is_of_ingress: false,
         is_managed: false,
     }
@@ -371,7 +347,7 @@ pub(super) fn compiled_rule(
         .filters
         .iter()
         .any(|filter| matches!(filter, Filter::Policy(_)));
-    let is_unreadable = matches!(scope.unusual.as_deref(), Some(Unusual::Unservable(_)));
+    let is_unreadable = scope.error.is_some();
     let is_unservable = is_unreadable || is_refusal(&rule);
     Arc::new(CompiledRule {
         route: resource.key.name.clone(),

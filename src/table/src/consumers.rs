@@ -43,7 +43,6 @@ pub struct Consumers {
     /// The namespace of each of those consumers.
     confined: OrdMap<Name, Arc<str>>,
     expiries: OrdMap<Name, Arc<Expiries>>,
-    signing_keys: OrdMap<Name, Arc<[SigningKey]>>,
 }
 
 /// The policies that can find a consumer by its credentials.
@@ -142,15 +141,11 @@ impl Consumers {
         }
     }
 
-    pub(super) fn set_signing_keys(&mut self, consumer: &Name, keys: Box<[SigningKey]>) {
-        if !keys.is_empty() {
-            self.signing_keys.insert(consumer.clone(), keys.into());
-        }
-    }
-
     /// Returns a consumer's signing keys.
     pub(crate) fn signing_keys(&self, consumer: &Name) -> &[SigningKey] {
-        self.signing_keys.get(consumer).map_or(&[], |keys| keys)
+        self.by_name
+            .get(consumer)
+            .map_or(&[], |own| &own.spec.signing_keys)
     }
 
     /// Returns a consumer's signing key with this issuer.
@@ -178,7 +173,7 @@ impl Consumers {
 
     pub(super) fn remove(&mut self, name: &Name) {
         self.expiries.remove(name);
-        self.signing_keys.remove(name);
+
         let Some(consumer) = self.by_name.remove(name) else {
             return;
         };

@@ -9,9 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use raftgate_model::spec::{
-    Endpoint, Instance, InstanceStatus, ServiceOptions, parse_registration,
-};
+use raftgate_model::spec::{Endpoint, Instance, InstanceStatus, parse_registration};
 use raftgate_model::{EndpointKey, EndpointSource, Kind, Name, Resource, ResourceKey, State};
 
 use super::index::rule::{Service, ServiceId};
@@ -41,30 +39,28 @@ pub fn instances_of(service: &Service, state: &State) -> Option<EndpointSource> 
 /// endpoints if it prefers one.
 pub(super) fn with_endpoints(
     service: &Arc<Service>,
-    options: Option<&ServiceOptions>,
+
     state: &State,
 ) -> (Arc<Service>, Option<BTreeMap<String, String>>) {
     let mut registered = registered(service, state);
-    if options.is_some_and(ServiceOptions::refuses_registrations) {
+    if service.spec.refuses_registrations() {
         registered.clear();
     }
     let discovered = discovered(service, state);
-    let zones = options
-        .and_then(|options| options.zones.clone())
-        .map(|fixed| {
-            let of_registry = discovered
+    let zones = service.spec.zones.clone().map(|fixed| {
+        let of_registry = discovered
+            .iter()
+            .map(|(address, instance)| (address, &instance.zone));
+        let dynamic = of_registry.chain(
+            registered
                 .iter()
-                .map(|(address, instance)| (address, &instance.zone));
-            let dynamic = of_registry.chain(
-                registered
-                    .iter()
-                    .map(|(address, (_, zone))| (address, zone)),
-            );
-            dynamic
-                .filter_map(|(address, zone)| Some((address.clone(), zone.clone()?)))
-                .chain(fixed)
-                .collect()
-        });
+                .map(|(address, (_, zone))| (address, zone)),
+        );
+        dynamic
+            .filter_map(|(address, zone)| Some((address.clone(), zone.clone()?)))
+            .chain(fixed)
+            .collect()
+    });
     let mut served = Service {
         all_endpoints: None,
         held: Box::default(),
@@ -366,12 +362,11 @@ impl Snapshot {
             let Some(present) = self.service(&name) else {
                 continue;
             };
-            let (served, zones) =
-                with_endpoints(present, self.service_options(&name).map(Arc::as_ref), new);
+            let (served, zones) = with_endpoints(present, new);
             if served != *present {
                 self.set_service(served);
             }
-            self.service_options
+            self.service_indexes
                 .zones
                 .extend(zones.map(|zones| (name, Arc::new(zones))));
         }

@@ -51,9 +51,9 @@ impl Snapshot {
             .filter_map(|policy| Some(&policy.spec.external_auth.as_ref()?.service));
         let scripts = self
             .policies
-            .modifiers
+            .listed
             .values()
-            .filter_map(|options| options.script.as_ref());
+            .filter_map(|policy| policy.spec.script.as_ref());
         let of_scripts =
             scripts.flat_map(|script| script.services.iter().chain(script.service_names.values()));
         of_guards
@@ -105,7 +105,10 @@ impl Snapshot {
                 .spec()
                 .and_then(|spec| spec.external_auth.as_ref())
                 .filter(|_| has_guards);
-            let scripts = self.script_of(attached).into_iter();
+            let scripts = attached
+                .spec()
+                .and_then(|spec| spec.script.as_ref())
+                .into_iter();
             let of_scripts = scripts
                 .flat_map(|script| script.services.iter().chain(script.service_names.values()));
             of_scripts
@@ -145,21 +148,18 @@ impl Snapshot {
 
     /// Returns the version of `service` in this table, if a request that `former` has prepared for the service can
     /// also be sent to that version's endpoints.
-    pub fn successor_of(&self, service: &Service, former: &Snapshot) -> Option<&Arc<Service>> {
+    pub fn successor_of(&self, service: &Service) -> Option<&Arc<Service>> {
         let name = &service.id.name;
         let table = self.table_of(&service.id);
         let newer = table.service(name)?;
-        let options = [table, former].map(|table| table.service_options(name));
-        let [new_options, old_options] = options.map(|options| {
-            options
-                .map(|own| (&own.credentials, &own.alt_names, own.proxy_protocol))
-                .filter(|own| own.0.is_some() || !own.1.is_empty() || own.2.is_some())
-        });
+
         let is_same = newer.id == service.id
             && newer.spec.protocol == service.spec.protocol
             && newer.spec.tls == service.spec.tls
             && newer.spec.policies == service.spec.policies
-            && new_options == old_options;
+            && newer.spec.credentials == service.spec.credentials
+            && newer.spec.alt_names == service.spec.alt_names
+            && newer.spec.proxy_protocol == service.spec.proxy_protocol;
         is_same.then_some(newer)
     }
 }

@@ -51,7 +51,7 @@
 //! | `impact` | predicts what another table would do to recent requests |
 //!
 //! No request needs `witness`, or the comparisons in `impact`. They are in this crate because they read
-//! the private indexes of [`Snapshot`], which is a released type and cannot gain public fields.
+//! the private indexes of [`Snapshot`].
 //!
 //! With a million routes, cache misses dominate the cost of a lookup. The data that a lookup reads
 //! is therefore stored together: a trie leaf with its candidates, the rule with its match, and the

@@ -44,7 +44,7 @@ impl Snapshot {
 
     /// Returns the login of a policy.
     pub fn login(&self, policy: &Name) -> Option<&Login> {
-        self.policies.modifiers.get(policy)?.login.as_ref()
+        self.policy_spec(policy)?.login.as_deref()
     }
 
     /// Returns the policies that have a login.

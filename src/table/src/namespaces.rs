@@ -51,18 +51,22 @@ impl Snapshot {
         if self.policies.namespaces.0.is_empty() {
             return None;
         }
-        self.policies.modifiers.get(policy)?.namespace.as_ref()
+        self.policy_spec(policy)?.namespace.as_ref()
     }
 
     /// Returns the issuers whose hosts are limited, each with its policy and those hosts.
     pub fn limited_issuers(&self) -> impl Iterator<Item = (&KeySource, &Name, &AllowedHosts)> {
-        let options = self.policies.modifiers.iter();
-        let limited = options.filter_map(|(name, it)| Some((name, it, it.allowed_hosts.as_ref()?)));
-        limited.flat_map(move |(name, options, hosts)| {
-            let methods = self
-                .policy(name)
-                .and_then(|it| it.spec.authentication.as_ref());
-            let login = options.login.iter().map(|it| &it.tokens);
+        let listed = self.policies.listed.values();
+        let limited = listed.filter_map(|policy| {
+            Some((
+                &policy.name,
+                &policy.spec,
+                policy.spec.allowed_hosts.as_ref()?,
+            ))
+        });
+        limited.flat_map(move |(name, spec, hosts)| {
+            let methods = spec.authentication.as_ref();
+            let login = spec.login.iter().map(|it| &it.tokens);
             let issuers = methods.into_iter().flat_map(|it| &it.jwt).chain(login);
             issuers.map(move |issuer| (&issuer.keys, name, hosts))
         })

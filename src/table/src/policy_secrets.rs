@@ -3,19 +3,16 @@
 use std::sync::Arc;
 
 use raftgate_identity::secrets::{Keyring, SecretLocation};
-use raftgate_model::spec::{
-    PolicyOptions, PolicySpec, Secret, ServiceOptions, SigningKey, VerifyingKey,
-};
+use raftgate_model::spec::{PolicySpec, Secret, ServiceSpec, SigningKey, VerifyingKey};
 use raftgate_model::{Kind, Name};
 
 /// Decrypts all secrets in place. If that fails for one, returns the reason. The policy must still be
 /// applied, so that it refuses the requests that need the secret.
 pub fn open_policy_secrets(
     name: &Name,
-    settings: &mut (PolicySpec, PolicyOptions),
+    spec: &mut PolicySpec,
     keyring: &Keyring,
 ) -> Result<(), String> {
-    let (spec, modifiers) = settings;
     let mut result = Ok(());
     let mut open = |field, pointer: String, secret: &mut Secret| {
         if let Err(error) = open(
@@ -40,19 +37,15 @@ pub fn open_policy_secrets(
             );
         }
     }
-    if let Some(secret) = modifiers
-        .login
-        .as_mut()
-        .and_then(|it| it.client_secret.as_mut())
-    {
+    if let Some(secret) = spec.login.as_mut().and_then(|it| it.client_secret.as_mut()) {
         let field = "authentication/oidc/clientSecret";
         open(field, format!("/{field}"), secret);
     }
-    if let Some(provider) = &mut modifiers.tokens.introspection {
+    if let Some(provider) = &mut spec.tokens.introspection {
         let field = "authentication/introspection/clientSecret";
         open(field, format!("/{field}"), &mut provider.client_secret);
     }
-    for (key, secret) in modifiers
+    for (key, secret) in spec
         .script
         .iter_mut()
         .flat_map(|it| &mut Arc::make_mut(it).secrets)
@@ -65,11 +58,11 @@ pub fn open_policy_secrets(
 /// Works like [`open_policy_secrets`] for the credentials of a service.
 pub(crate) fn open_credentials(
     name: &Name,
-    options: &mut ServiceOptions,
+    spec: &mut ServiceSpec,
     keyring: &Keyring,
 ) -> Result<(), String> {
     let field = "credentials/headers";
-    let mut headers = options
+    let mut headers = spec
         .credentials
         .iter_mut()
         .flat_map(|credentials| &mut credentials.headers);

@@ -43,18 +43,19 @@ impl Snapshot {
     }
 
     /// Returns the closest policy of `chain` that has a cache, with its index.
-    pub fn cache_of(&self, chain: &[AttachedPolicy]) -> Option<(usize, &Arc<CacheSettings>)> {
+    pub fn cache_of<'c>(
+        &self,
+        chain: &'c [AttachedPolicy],
+    ) -> Option<(usize, &'c Arc<CacheSettings>)> {
         chain
             .iter()
             .enumerate()
-            .find_map(|(index, it)| Some((index, self.modifiers_of(it)?.cache.as_ref()?)))
+            .find_map(|(index, it)| Some((index, it.spec()?.cache.as_ref()?)))
     }
 
     /// Returns true if a policy has a cache, whether or not it is enabled.
     pub fn has_cache(&self, policy: &Name) -> bool {
-        self.policies
-            .modifiers
-            .get(policy)
+        self.policy_spec(policy)
             .is_some_and(|it| it.cache.is_some())
     }
 }

@@ -52,7 +52,7 @@ impl Matched {
         path: &str,
         query: Option<&str>,
     ) -> Option<Option<String>> {
-        let template = self.rule.options()?.redirect_url.as_ref()?;
+        let template = self.rule.rule.redirect_url()?;
         let origin = client.text();
         let (scheme, host) = origin.split_once("://").unwrap_or_default();
         Some(template.fill(&RequestParts {

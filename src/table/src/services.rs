@@ -1,21 +1,19 @@
-//! The later settings of services, and the chains that their fallbacks form.
+//! The indexes of services, and the chains that their fallbacks form.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use raftgate_model::Name;
-use raftgate_model::spec::{Failover, ServiceOptions};
 
 use super::{CompiledRule, Service, Snapshot};
 
 /// The maximum number of services that one request passes. It also ends a cycle.
 pub const FALLBACK_CHAIN_MAX: usize = 4;
 
-/// The options of the services that have any. Cloning takes O(1) time.
+/// The services that have certain settings. Cloning takes O(1) time.
 #[derive(Debug, Clone, Default)]
-pub(super) struct AllOptions {
-    by_service: OrdMap<Name, Arc<ServiceOptions>>,
+pub(super) struct ServiceIndexes {
     /// The services that have each service as their fallback.
     fronts: OrdMap<Name, OrdSet<Name>>,
     /// The services with `waitForEndpoint`.
@@ -24,30 +22,30 @@ pub(super) struct AllOptions {
     pub(super) zones: OrdMap<Name, Arc<BTreeMap<String, String>>>,
 }
 
-impl AllOptions {
-    pub(super) fn insert(&mut self, name: &Name, options: Arc<ServiceOptions>) {
-        if let Some(fallback) = options.fallback_service() {
+impl ServiceIndexes {
+    pub(super) fn insert(&mut self, service: &Service) {
+        let name = &service.id.name;
+        let spec = &service.spec;
+        if let Some(fallback) = spec.fallback_service() {
             self.fronts
                 .entry(fallback.clone())
                 .or_default()
                 .insert(name.clone());
         }
         self.zones.extend(
-            options
-                .zones
+            spec.zones
                 .clone()
                 .map(|zones| (name.clone(), Arc::new(zones))),
         );
         self.waiting
-            .extend(options.wait_for_endpoint.map(|_| name.clone()));
-        self.by_service.insert(name.clone(), options);
+            .extend(spec.wait_for_endpoint.map(|_| name.clone()));
     }
 
-    pub(super) fn remove(&mut self, name: &Name) {
+    pub(super) fn remove(&mut self, service: &Service) {
+        let name = &service.id.name;
         self.zones.remove(name);
         self.waiting.remove(name);
-        let options = self.by_service.remove(name);
-        if let Some(fallback) = options.as_ref().and_then(|it| it.fallback_service()) {
+        if let Some(fallback) = service.spec.fallback_service() {
             let rest = self
                 .fronts
                 .remove(fallback)
@@ -60,22 +58,15 @@ impl AllOptions {
 }
 
 impl Snapshot {
-    /// Returns the later settings of a service, if it has any.
-    #[inline]
-    pub fn service_options(&self, name: &Name) -> Option<&Arc<ServiceOptions>> {
-        let all = &self.service_options.by_service;
-        (!all.is_empty()).then(|| all.get(name))?
-    }
-
     /// Returns true if any service has `waitForEndpoint`.
     #[inline]
     pub fn has_waiting_services(&self) -> bool {
-        !self.service_options.waiting.is_empty()
+        !self.service_indexes.waiting.is_empty()
     }
 
     /// Returns the zone of each address, for the services with `preferZone`.
     pub fn zones(&self) -> &OrdMap<Name, Arc<BTreeMap<String, String>>> {
-        &self.service_options.zones
+        &self.service_indexes.zones
     }
 
     /// Returns true if a backend of the rule has `grpcWeb`.
@@ -84,37 +75,22 @@ impl Snapshot {
             .rule
             .backend_refs
             .iter()
-            .filter_map(|backend| self.service_options(&backend.name));
-        all.any(|options| options.translates_grpc_web)
-    }
-
-    /// Returns the services that have later settings.
-    pub fn services_with_options(&self) -> impl Iterator<Item = (&Name, &Arc<ServiceOptions>)> {
-        self.service_options.by_service.iter()
+            .filter_map(|backend| self.service(&backend.name));
+        all.any(|service| service.spec.translates_grpc_web)
     }
 
     /// Returns true if the requests for a service may meet policies that their rule does not name.
     pub(super) fn may_add_policies(&self, service: &Service) -> bool {
-        let options = self.service_options(&service.id.name);
-        !service.spec.policies.is_empty()
-            || options.is_some_and(|it| it.fallback_service().is_some())
+        !service.spec.policies.is_empty() || service.spec.fallback_service().is_some()
     }
 
     /// Returns a service and those to which it can pass a request, in order.
     pub fn with_fallbacks<'a>(&'a self, first: &'a Service) -> impl Iterator<Item = &'a Service> {
         let next = |service: &&Service| {
-            let name = self.service_options(&service.id.name)?.fallback_service()?;
+            let name = service.spec.fallback_service()?;
             self.service(name).map(|it| &**it)
         };
         std::iter::successors(Some(first), next).take(FALLBACK_CHAIN_MAX)
-    }
-
-    /// Returns a service's fallback if it replaces a prefix.
-    pub(super) fn prefix_of_fallback(&self, service: &Service) -> Option<&Failover> {
-        self.service_options(&service.id.name)?
-            .failover
-            .as_ref()
-            .filter(|failover| failover.prefixes.is_some())
     }
 
     /// Returns true if `test` accepts the service or one that can pass requests to it.
@@ -124,7 +100,7 @@ impl Snapshot {
 
     /// Returns the services that can pass requests to a service.
     pub(super) fn fronts_of<'a>(&'a self, name: &Name) -> Vec<&'a Name> {
-        let direct = |name: &Name| self.service_options.fronts.get(name).into_iter().flatten();
+        let direct = |name: &Name| self.service_indexes.fronts.get(name).into_iter().flatten();
         let mut fronts: Vec<&Name> = direct(name).collect();
         // Each service has one fallback, so only a cycle through `name` repeats a service.
         let mut index = 0;

@@ -44,11 +44,7 @@ impl Matched {
     fn last_services<'a>(&'a self, rule: &'a CompiledRule) -> BTreeSet<&'a Name> {
         let last = |name: &'a Name| {
             let first = self.snapshot.service(name);
-            let has_files = |service: &&Service| {
-                self.snapshot
-                    .service_options(&service.id.name)
-                    .is_some_and(|options| options.files.is_some())
-            };
+            let has_files = |service: &&Service| service.spec.files.is_some();
             let last = first.and_then(|first| {
                 self.snapshot
                     .with_fallbacks(first)

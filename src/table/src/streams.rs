@@ -30,7 +30,7 @@ fn claims(
     let kind = route.key.kind;
     route.rules.iter().flat_map(move |rule| {
         let texts: Vec<String> = match kind {
-            Kind::TCP_ROUTE | Kind::UDP_ROUTE => rule
+            Kind::TcpRoute | Kind::UdpRoute => rule
                 .scope
                 .listeners
                 .iter()
@@ -113,7 +113,7 @@ impl Snapshot {
             .chain(wildcards)
             .chain([ANY_HOST.to_owned()]);
         patterns.find_map(|pattern| {
-            let mut rules = self.stream_claimants(Kind::TLS_ROUTE, &pattern);
+            let mut rules = self.stream_claimants(Kind::TlsRoute, &pattern);
             Some((
                 rules.find(|it| listener.serves(&it.scope.listeners))?,
                 pattern,

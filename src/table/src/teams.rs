@@ -86,11 +86,13 @@ impl Snapshot {
         let is_used = |pattern: String| {
             self.has_route_for(&pattern, is_foreign)
                 || self
-                    .stream_claimants(Kind::TLS_ROUTE, &pattern)
+                    .stream_claimants(Kind::TlsRoute, &pattern)
                     .any(|other| is_foreign(&other.route))
                 || self.resources_listing(&pattern).next().is_some()
         };
-        let targets = self.acme_issuers().flat_map(|issuer| &issuer.points_to);
+        let targets = self
+            .acme_issuers()
+            .flat_map(|issuer| &issuer.spec.points_to);
         wildcards.chain([host.to_owned()]).any(is_used)
             || targets
                 .flat_map(|target| &target.names)

@@ -19,7 +19,7 @@ use raftgate_model::{Kind, Name, Resource, managed};
 use serde_json::{Value, json};
 
 use super::compile::{Compilation, Compiled, compile, compiled_rule, reason, scope};
-use super::index::rule::{CompiledRoute, CompiledRule, Unusual};
+use super::index::rule::{CompiledRoute, CompiledRule};
 
 /// The reason why a guarded rule of an inactive route refuses its requests.
 pub(super) const INACTIVE: &str = "the rule has a guard, but its route is inactive because a \
@@ -36,8 +36,8 @@ pub(super) fn refusal_of_inactive(rule: &CompiledRule) -> Arc<CompiledRule> {
         matches: rule.rule.matches.clone(),
         ..Rule::default()
     };
-    let unusual = Some(Unusual::Unservable(INACTIVE.to_owned()));
-    refusal.scope = Arc::new(scope(Vec::new(), Vec::new(), unusual));
+
+    refusal.scope = Arc::new(scope(Vec::new(), Vec::new(), Some(INACTIVE)));
     Arc::new(refusal)
 }
 
@@ -59,7 +59,7 @@ pub(super) fn replace(resource: &Resource, errors: &[FieldError]) -> Compilation
         Kind::Service => document
             .get("policies")
             .and_then(|_| compile_valid(resource, json!({"policies": [MARK]}))),
-        Kind::LISTENER => match listener(document).and_then(|it| compile_valid(resource, it)) {
+        Kind::Listener => match listener(document).and_then(|it| compile_valid(resource, it)) {
             Some(Compiled::Listener(name, listener)) => {
                 Some(Compiled::Listener(closed_listener(&name), listener))
             }
@@ -94,8 +94,8 @@ fn strings(list: &Value) -> Option<Vec<String>> {
 fn route(resource: &Resource, document: &Value, reason: &str) -> Arc<CompiledRoute> {
     let [hostnames, listeners] =
         ["hostnames", "listeners"].map(|name| strings(&document[name]).unwrap_or_default());
-    let unusual = Some(Unusual::Unservable(reason.to_owned()));
-    let scope = Arc::new(scope(hostnames, listeners, unusual));
+
+    let scope = Arc::new(scope(hostnames, listeners, Some(reason)));
     let kind = resource.key.kind;
     // The services of a rule may have guards too, and they are not known here.
     let unserved = Unserved {
@@ -159,7 +159,7 @@ fn policy(document: &Value) -> Option<Value> {
 /// Keeps the other settings, because the listeners of a port must agree in them.
 fn listener(mut document: Value) -> Option<Value> {
     managed::validated(
-        Kind::LISTENER,
+        Kind::Listener,
         json!({"port": 1, "hostname": document.get("hostname")?}),
     )
     .ok()?;

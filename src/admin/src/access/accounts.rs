@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Extensions, HeaderMap};
-use raftgate_model::access::{Access, AccessRefusal, Account, AccountDocument, Credential, Role};
+use raftgate_model::access::{Access, AccessRefusal, Account, AccountSpec, Credential, Role};
 use raftgate_model::{Digest, State, Timestamp};
 use raftgate_observe::KnownBug;
 use tokio::time::Instant;
@@ -131,10 +131,9 @@ fn is_member(shared: &Shared, connection: &Extensions) -> Result<bool, Problem> 
 /// Returns true if an account lists the certificate `name`, or may do so because this version
 /// cannot read it.
 fn is_listed(access: &Access, name: &str) -> bool {
-    let lists =
-        |document: &AccountDocument| document.spec.certificates.iter().any(|own| own == name);
+    let lists = |document: &AccountSpec| document.certificates.iter().any(|own| own == name);
     let mut accounts = access.accounts_after(None);
-    accounts.any(|account| account.whole().is_none_or(lists))
+    accounts.any(|account| account.spec().is_none_or(lists))
 }
 
 /// Rejects a change of the accounts that makes a certificate an admin, because no account lists it
@@ -152,9 +151,9 @@ pub(crate) fn check_promotion(
         version != Some(account.version)
     });
     let mut names = changed
-        .filter_map(Account::whole)
-        .filter(|document| document.spec.role != Role::Admin)
-        .flat_map(|document| &document.spec.certificates);
+        .filter_map(Account::spec)
+        .filter(|document| document.role != Role::Admin)
+        .flat_map(|document| &document.certificates);
     match names.find(|name| !is_listed(after, name)) {
         None => Ok(()),
         Some(name) => Err(Problem::conflict(format!(
@@ -256,8 +255,7 @@ impl Verified<'_> {
                     return Ok(Principal::of_certificate(Arc::clone(name)));
                 }
                 let proof = Proof::Certificate(Arc::clone(name));
-                let lists =
-                    |it: &AccountDocument| it.spec.certificates.iter().any(|it| **it == **name);
+                let lists = |it: &AccountSpec| it.certificates.iter().any(|it| **it == **name);
                 let accounts = identities::accounts_of(access, lists, |_| false);
                 if accounts.is_empty() {
                     let detail = format!("no account has {name:?} in `certificates`");
@@ -268,12 +266,11 @@ impl Verified<'_> {
             Verified::Oidc(identity) => {
                 let subject = &identity.subject;
                 let proof = Proof::Oidc(subject.clone());
-                let lists = |AccountDocument { spec, .. }: &AccountDocument| {
+                let lists = |spec: &AccountSpec| {
                     spec.subjects.contains(subject)
                         || spec.groups.iter().any(|it| identity.groups.contains(it))
                 };
-                let accounts =
-                    identities::accounts_of(access, lists, |it| it.options.matches(subject));
+                let accounts = identities::accounts_of(access, lists, |it| it.matches(subject));
                 if accounts.is_empty() {
                     let detail = format!(
                         "no account has {subject:?} in `subjects` or `subjectPatterns`, or one of \
@@ -309,12 +306,12 @@ fn principal(
     expires_at: Option<Timestamp>,
 ) -> Result<Principal, Problem> {
     let unreadable = || Problem::unauthorized("this node's version cannot read the account");
-    let AccountDocument { spec, options } = account.whole().ok_or_else(unreadable)?;
+    let spec = account.spec().ok_or_else(unreadable)?;
     Ok(Principal {
         name: Arc::from(account.name.as_str()),
         role: spec.role,
         scope: spec.scope.clone().map(Arc::new),
-        limits: options.limits().unwrap_or_default(),
+        limits: spec.limits().unwrap_or_default(),
         services: None,
         node: None,
         other_accounts: Vec::new(),

@@ -15,7 +15,7 @@ use raftgate_api::AuditGap;
 use raftgate_model::access::AccessChange;
 use raftgate_model::secret_text::masked;
 use raftgate_model::{CommandBody, Operation, Outcome};
-use raftgate_observe::{AuditEntry, AuditLog, AuditRecord, CounterVec, LineLog, LogThrottle};
+use raftgate_observe::{AuditEntry, AuditLog, CounterVec, LogThrottle};
 
 use super::Principal;
 use crate::protocol::call::is_write;
@@ -37,20 +37,11 @@ const KEPT_RESOURCES_MAX: usize = 10;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClientAddress(pub(crate) SocketAddr);
 
-/// The file of the audit log.
-#[derive(Debug)]
-pub enum AuditFile {
-    /// A file for whole lines.
-    Records(LineLog<AuditRecord>),
-    /// A file of the released type, which omits the later fields.
-    Entries(AuditLog),
-}
-
 /// The lines in a node's memory.
 #[derive(Debug, Default)]
 struct Kept {
     /// The latest lines, newest first.
-    lines: VecDeque<AuditRecord>,
+    lines: VecDeque<AuditEntry>,
     /// The period before them, if it may have had lines.
     gap: Option<AuditGap>,
 }
@@ -59,7 +50,7 @@ struct Kept {
 #[derive(Debug)]
 pub(crate) struct Audit {
     /// The file, or `None` for the program's log.
-    file: Option<AuditFile>,
+    file: Option<AuditLog>,
     kept: Mutex<Kept>,
     refusals: CounterVec,
     /// The refusals of unknown clients, by address, credential and status.
@@ -95,7 +86,7 @@ pub(crate) struct Recording<'a> {
 }
 
 impl Audit {
-    pub(crate) fn new(file: Option<AuditFile>, refusals: CounterVec, has_restarted: bool) -> Audit {
+    pub(crate) fn new(file: Option<AuditLog>, refusals: CounterVec, has_restarted: bool) -> Audit {
         let gap = has_restarted.then(|| AuditGap {
             until: time(now()),
             reason: "it restarted".to_owned(),
@@ -138,14 +129,11 @@ impl Audit {
 
     /// Records an action of the node itself.
     pub(crate) fn note(&self, entry: AuditEntry) {
-        self.write(AuditRecord {
-            entry,
-            ..AuditRecord::default()
-        });
+        self.write(entry);
     }
 
     /// Returns up to `limit` of the latest lines, newest first.
-    pub(crate) fn latest(&self, limit: usize) -> Vec<AuditRecord> {
+    pub(crate) fn latest(&self, limit: usize) -> Vec<AuditEntry> {
         self.kept.lock().lines.iter().take(limit).cloned().collect()
     }
 
@@ -156,15 +144,12 @@ impl Audit {
 
     /// Waits until the file has the lines so far, so that a crash loses none of an acknowledged write.
     pub(crate) async fn flush(&self) {
-        match &self.file {
-            Some(AuditFile::Records(file)) => file.flush().await,
-            Some(AuditFile::Entries(file)) => file.flush().await,
-            None => {}
+        if let Some(file) = &self.file {
+            file.flush().await;
         }
     }
 
-    fn keep(&self, mut record: AuditRecord) {
-        let entry = &mut record.entry;
+    fn keep(&self, mut entry: AuditEntry) {
         let omitted = entry.resources.len().saturating_sub(KEPT_RESOURCES_MAX);
         if omitted > 0 {
             *entry.more_resources.get_or_insert(0) += omitted;
@@ -173,11 +158,11 @@ impl Audit {
             entry.deleted.retain(|it| entry.resources.contains(it));
         }
         let mut kept = self.kept.lock();
-        kept.lines.push_front(record);
+        kept.lines.push_front(entry);
         if kept.lines.len() > KEPT_LINES_MAX
             && let Some(oldest) = kept.lines.pop_back()
         {
-            let until = oldest.entry.time;
+            let until = oldest.time;
             kept.gap = Some(AuditGap {
                 from: kept
                     .gap
@@ -190,14 +175,13 @@ impl Audit {
         }
     }
 
-    fn write(&self, mut record: AuditRecord) {
-        let entry = &mut record.entry;
+    fn write(&self, mut entry: AuditEntry) {
         entry.time = time(now());
         let optional = [
             &mut entry.credential,
             &mut entry.message,
             &mut entry.refusal,
-            &mut record.endpoint,
+            &mut entry.endpoint,
         ];
         let texts = optional.into_iter().flatten().chain(&mut entry.resources);
         for text in texts.chain([&mut entry.call]) {
@@ -206,13 +190,12 @@ impl Audit {
         }
         // The console's editor makes a dry run after each pause in typing.
         if !entry.dry_run || entry.refusal.is_some() {
-            self.keep(record.clone());
+            self.keep(entry.clone());
         }
         match &self.file {
-            Some(AuditFile::Records(file)) => file.record(record),
-            Some(AuditFile::Entries(file)) => file.record(record.entry),
+            Some(file) => file.record(entry),
             None => {
-                let line = serde_json::to_string(&record).unwrap_or_default();
+                let line = serde_json::to_string(&entry).unwrap_or_default();
                 tracing::info!(target: "audit", "{line}");
             }
         }
@@ -374,10 +357,10 @@ impl Drop for Recording<'_> {
         {
             return;
         }
-        self.audit.write(AuditRecord {
+        self.audit.write(AuditEntry {
             unchanged: unchanged && entry.status.is_some_and(|status| status < 300),
             endpoint,
-            entry,
+            ..entry
         });
     }
 }

@@ -17,7 +17,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use parking_lot::RwLock;
 use raftgate_config::{AdminConfig, AdminToken};
 use raftgate_identity::tls::CallerName;
-use raftgate_model::access::{Account, AccountDocument, Role, sha256, token_id};
+use raftgate_model::access::{Account, AccountSpec, Role, sha256, token_id};
 use raftgate_model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
 use raftgate_model::spec::{JwtMethod, KeySource};
 use raftgate_model::{Digest, Name, Timestamp};
@@ -123,13 +123,13 @@ impl Callers {
 
     /// Returns true if a client can use `account` at this node at the time `now`.
     pub fn can_reach(&self, account: &Account, now: Timestamp) -> bool {
-        let lists_identity = |AccountDocument { spec, options }: &AccountDocument| {
-            let lists = [&spec.subjects, &spec.groups, &options.subject_patterns];
+        let lists_identity = |spec: &AccountSpec| {
+            let lists = [&spec.subjects, &spec.groups, &spec.subject_patterns];
             let has_subject = lists.iter().any(|list| !list.is_empty());
             (self.provider.is_some() && has_subject)
                 || (self.by_certificate && !spec.certificates.is_empty())
         };
-        account.has_token(now) || account.whole().is_some_and(lists_identity)
+        account.has_token(now) || account.spec().is_some_and(lists_identity)
     }
 
     /// Replaces the tokens, also in all clones.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use http::HeaderMap;
 use parking_lot::Mutex;
-use raftgate_model::access::{Access, Account, AccountDocument};
+use raftgate_model::access::{Access, Account, AccountSpec};
 
 use super::{Principal, Proof};
 use crate::protocol::problem::Problem;
@@ -22,18 +22,18 @@ pub(super) fn choice(headers: &HeaderMap) -> Option<String> {
 /// part is ordered by name.
 pub(super) fn accounts_of(
     access: &Access,
-    lists: impl Fn(&AccountDocument) -> bool,
-    matches_pattern: impl Fn(&AccountDocument) -> bool,
+    lists: impl Fn(&AccountSpec) -> bool,
+    matches_pattern: impl Fn(&AccountSpec) -> bool,
 ) -> Vec<&Account> {
     let mut accounts: Vec<&Account> = access
         .accounts_after(None)
         .filter(|account| {
             account
-                .whole()
+                .spec()
                 .is_some_and(|it| lists(it) || matches_pattern(it))
         })
         .collect();
-    accounts.sort_by_key(|account| !account.whole().is_some_and(&lists));
+    accounts.sort_by_key(|account| !account.spec().is_some_and(&lists));
     accounts
 }
 
@@ -44,11 +44,7 @@ pub(super) fn choose(accounts: &[&Account], choice: Option<&str>) -> Result<usiz
     };
     let index = accounts.iter().position(|it| it.name.as_str() == name);
     let index = index.ok_or_else(|| not_own(name))?;
-    match index == 0
-        || accounts[index]
-            .whole()
-            .is_some_and(|it| it.options.selectable)
-    {
+    match index == 0 || accounts[index].spec().is_some_and(|it| it.selectable) {
         true => Ok(index),
         false => Err(Problem::forbidden(format!(
             "the account {name:?} cannot be chosen; an admin can allow it with `raftgate account \

@@ -3,7 +3,7 @@
 use raftgate_api as api;
 use raftgate_api::openapi::{Body, Parameter, Right, Values};
 use raftgate_model::Kind;
-use raftgate_observe::{AuditRecord, Tailed, WithOptions};
+use raftgate_observe::{AuditEntry, Tailed};
 
 use super::entry::{Entry, Group};
 use super::parameters::{CONSISTENCY, CONTINUE, LIMIT, NAME, SELECTION, header, query};
@@ -184,10 +184,7 @@ pub(super) fn entries() -> Vec<Entry> {
                 200,
                 "A stream of up to 10 minutes. Each non-empty line is a `TailLine`.",
             )
-            .content(
-                "application/x-ndjson",
-                Body::of::<api::TailLine<WithOptions<Tailed>>>(),
-            )
+            .content("application/x-ndjson", Body::of::<api::TailLine<Tailed>>())
             .header(UNBUFFERED),
         group
             .needing(Right::Write)
@@ -210,7 +207,7 @@ pub(super) fn entries() -> Vec<Entry> {
                 "List the latest audit lines of all members",
             )
             .accepts(&[LIMIT])
-            .returns::<api::AuditLines<AuditRecord>>(200, "The lines."),
+            .returns::<api::AuditLines<AuditEntry>>(200, "The lines."),
         group
             .get(
                 "/v1/kinds",

@@ -239,7 +239,7 @@ fn new_endpoints(before: &Snapshot, after: &Snapshot, operations: &[Operation]) 
         let name = &service.id.name;
         let old = before
             .service(name)
-            .filter(|old| after.successor_of(old, before).is_some());
+            .filter(|old| after.successor_of(old).is_some());
         let known = old.map(|old| weighted(old)).unwrap_or_default();
         new.extend(
             weighted(service)
@@ -338,7 +338,7 @@ impl Order {
             let probed = shared.admin.endpoints.probe(Probe {
                 service: Arc::clone(found),
                 certificate: certificate.cloned(),
-                options: table.service_options(&found.id.name).cloned(),
+
                 path: self.path.clone(),
                 is_marked,
                 hanging: None,

@@ -9,9 +9,9 @@ use http::request::Parts;
 use raftgate_api as api;
 use raftgate_checks as checks;
 use raftgate_model::access::{
-    AccessChange, AccessEvent, AccessEventKind, AccessRefusal, Account, AccountDocument,
-    Credential, LIFETIME_DEFAULT, ScopeLimits, Token, account_name, deserialize, is_token_id,
-    parse_lifetime, parse_sha256,
+    AccessChange, AccessEvent, AccessEventKind, AccessRefusal, Account, AccountSpec, Credential,
+    LIFETIME_DEFAULT, ScopeLimits, Token, account_name, deserialize, is_token_id, parse_lifetime,
+    parse_sha256,
 };
 use raftgate_model::spec::FieldError;
 use raftgate_model::{Command, CommandBody, Name, Outcome, Revision, State, Timestamp};
@@ -60,13 +60,7 @@ pub(crate) async fn whoami(
         _ => principal.expires_at,
     };
     let services = principal.services.as_ref();
-    let mut scope = principal.scope.as_ref().map(sorted);
-    if let Some(scope) = scope
-        .as_mut()
-        .filter(|_| principal.limits != ScopeLimits::default())
-    {
-        scope["limits"] = sorted(&principal.limits);
-    }
+    let scope = principal.scope.as_ref().map(sorted);
     let body = api::Identity {
         name: principal.name.to_string(),
         role: principal.role.to_string(),
@@ -140,8 +134,8 @@ pub(crate) async fn put(
 ) -> Handled {
     let name = name_in_path(&name)?;
     let (mut write, body) = Write::with_body(&shared, &call, request).await?;
-    let new = AccountDocument::parse(&body).map_err(Problem::invalid)?;
-    let document = new.stored().map_err(invalid)?;
+    let new = AccountSpec::parse(&body).map_err(Problem::invalid)?;
+    let document = new.document().map_err(invalid)?;
     let state = call.read(&shared).await?;
     let callers = &shared.admin.callers;
     let mut warnings = checks::accounts::unusable(&new, callers.oidc_keys().is_some());
@@ -363,7 +357,11 @@ fn account(account: &Account) -> api::Account {
     api::Account {
         name: account.name.to_string(),
         version: account.version,
-        spec: sorted(&account.whole().map(AccountDocument::to_value)),
+        spec: sorted(
+            &account
+                .spec()
+                .map(|spec| serde_json::to_value(spec).unwrap_or_default()),
+        ),
         tokens: account.tokens.iter().map(token).collect(),
     }
 }

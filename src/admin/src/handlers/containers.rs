@@ -102,7 +102,7 @@ pub(super) fn exposed(state: &State, table: &Snapshot) -> impl Iterator<Item = F
         )| {
             let guard = policies.into_iter().find(|policy| {
                 table
-                    .sections(policy)
+                    .policy_spec(policy)
                     .is_some_and(|sections| sections.has_guard())
             })?;
             Some((guard, format!("{name} on node {node}")))

@@ -133,7 +133,7 @@ pub(crate) async fn view(
 
 /// Describes the directory and the fallback of a service with `files`.
 pub(super) fn files(table: &Snapshot, service: &Name) -> Option<String> {
-    let files = table.service_options(service)?.files.as_ref()?;
+    let files = table.service(service)?.spec.files.as_ref()?;
     let fallback = match &files.fallback {
         Some(Fallback::File(file)) => format!(", or else /{}", file.path),
         Some(Fallback::Service(name)) => format!(", or else service {name}"),

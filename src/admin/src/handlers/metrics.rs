@@ -96,7 +96,7 @@ fn sample_certificates(table: &Snapshot, certificates: &[Wanted], metrics: &Metr
                 .source
                 .as_ref()
                 .ok()
-                .filter(|(issuer, _)| issuer.points_to.is_some());
+                .filter(|(issuer, _)| issuer.spec.points_to.is_some());
             let standing =
                 source.map(|source| table.standing(table.status(), wanted, source, clock::now()));
             let is_harmless = standing.is_some_and(|standing| {

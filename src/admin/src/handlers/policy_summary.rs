@@ -1,20 +1,13 @@
 //! Describes the sections of a policy in a few words.
 
 use itertools::Itertools as _;
-use raftgate_model::Name;
+
+use raftgate_model::spec::Verifier;
 use raftgate_model::spec::{Authentication, LimitKey, PolicySpec, RateLimit, format_duration};
-use raftgate_model::spec::{PolicyOptions, TokenMethods, Verifier};
-use raftgate_table::Snapshot;
 
 /// Returns the name and the main setting of each section.
-pub(super) fn sections(
-    table: &Snapshot,
-    name: &Name,
-    spec: &PolicySpec,
-) -> Vec<(&'static str, String)> {
+pub(super) fn sections(spec: &PolicySpec) -> Vec<(&'static str, String)> {
     let PolicySpec {
-        enabled: _,
-        listeners: _,
         addresses,
         respond,
         rate_limit,
@@ -25,6 +18,7 @@ pub(super) fn sections(
         security_headers,
         compression,
         error_pages,
+        ..
     } = spec;
     let words = |is_set: bool, text: &str| is_set.then(|| text.to_owned());
     let sections = [
@@ -38,12 +32,7 @@ pub(super) fn sections(
         ("rateLimit", rate_limit.as_ref().map(|it| limit(it))),
         (
             "authentication",
-            authentication.as_ref().map(|it| {
-                methods(
-                    it,
-                    table.sections(name).and_then(|sections| sections.options),
-                )
-            }),
+            authentication.as_ref().map(|it| methods(it, spec)),
         ),
         (
             "externalAuth",
@@ -91,14 +80,11 @@ fn limit(limit: &RateLimit) -> String {
     }
 }
 
-fn methods(authentication: &Authentication, options: Option<&PolicyOptions>) -> String {
-    let tokens = options.map_or(TokenMethods::NONE, |options| &options.tokens);
+fn methods(authentication: &Authentication, spec: &PolicySpec) -> String {
+    let tokens = &spec.tokens;
     let mut verifiers = tokens.verifiers(&authentication.jwt);
     let methods = [
-        (
-            options.is_some_and(|options| options.login.is_some()),
-            "login",
-        ),
+        (spec.login.is_some(), "login"),
         (authentication.api_key.is_some(), "API key"),
         (authentication.basic.is_some(), "password"),
         (

@@ -162,8 +162,8 @@ fn checked_document(
             .admin
             .live
             .load()
-            .service_options(&name)
-            .is_some_and(|options| options.refuses_registrations())
+            .service(&name)
+            .is_some_and(|service| service.spec.refuses_registrations())
     }) {
         return Err(Problem::conflict(format!(
             "the endpoint would get the credentials of service {service}; set \

@@ -32,7 +32,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::conformance::{self, Seen};
-use crate::{AdminState, AuditFile, Callers, Cluster, Listener, Phase, ServingOptions, router};
+use crate::{AdminState, Callers, Cluster, Listener, Phase, ServingOptions, router};
 
 /// The simulated failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -358,8 +358,7 @@ impl Api {
         };
         let options = ServingOptions {
             // A paused clock would jump while a write waits for the file's thread.
-            audit_file: (!start.elapsed().is_zero())
-                .then(|| AuditFile::Entries(audit_log.expect("a log").0)),
+            audit_file: (!start.elapsed().is_zero()).then(|| audit_log.expect("a log").0),
             has_console: true,
             ..ServingOptions::default()
         };

@@ -197,14 +197,12 @@ async fn promote(
 /// Returns the author with the present rights of the account, which the credential ties to the start.
 fn author(running: &Running, state: &State) -> Principal {
     let team = running.record.team.as_deref();
-    let account = team.and_then(|team| state.access().get(&Name::new(team).ok()?)?.whole());
+    let account = team.and_then(|team| state.access().get(&Name::new(team).ok()?)?.spec());
     Principal {
         name: running.record.actor.as_str().into(),
         role: Role::Editor,
-        scope: account.and_then(|it| it.spec.scope.clone()).map(Arc::new),
-        limits: account
-            .and_then(|it| it.options.limits())
-            .unwrap_or_default(),
+        scope: account.and_then(|it| it.scope.clone()).map(Arc::new),
+        limits: account.and_then(|it| it.limits()).unwrap_or_default(),
         other_accounts: Vec::new(),
         services: None,
         node: None,

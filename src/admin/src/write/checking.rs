@@ -24,7 +24,7 @@ pub(crate) async fn examine(
     written: Written,
     effect: Effect,
 ) -> Findings {
-    let endpoints = written.services().flat_map(|(_, spec, _)| &spec.endpoints);
+    let endpoints = written.services().flat_map(|(_, spec)| &spec.endpoints);
     let addresses = Vec::from_iter(endpoints.map(|endpoint| endpoint.address.as_str()));
     let own_ports = own_ports(shared, addresses.into_iter()).await;
     let live = &shared.admin.live;
@@ -36,9 +36,9 @@ pub(crate) async fn examine(
         scope: call.principal.scope.clone(),
         now: now(),
     };
-    let roots = written.services().filter_map(|(key, _, options)| {
-        Some((options.files.as_ref()?.root.to_string(), key.clone()))
-    });
+    let roots = written
+        .services()
+        .filter_map(|(key, spec)| Some((spec.files.as_ref()?.root.to_string(), key.clone())));
     let roots = BTreeMap::from_iter(roots);
     let cost = written.cost();
     let change = Box::new(Change::new(live.load(), state, written, effect, place));

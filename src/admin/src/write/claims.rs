@@ -39,8 +39,8 @@ impl Claims<'_> {
             checked.map_err(|error| Problem::forbidden(format!("{key}: {error}")))?;
         }
         let claims = match key.kind {
-            Kind::TCP_ROUTE | Kind::UDP_ROUTE => &route.listeners,
-            Kind::TLS_ROUTE => &route.hostnames,
+            Kind::TcpRoute | Kind::UdpRoute => &route.listeners,
+            Kind::TlsRoute => &route.hostnames,
             _ => return Ok(()),
         };
         let is_foreign = |name: &Name| !self.scope.owns(name.as_str());
@@ -48,7 +48,7 @@ impl Claims<'_> {
             self.table
                 .stream_claimants(key.kind, claim)
                 .any(|it| is_foreign(&it.route))
-                || (key.kind == Kind::TLS_ROUTE && self.table.has_route_for(claim, is_foreign))
+                || (key.kind == Kind::TlsRoute && self.table.has_route_for(claim, is_foreign))
         };
         claims.iter().find(is_taken).map_or(Ok(()), |claim| {
             Err(Problem::forbidden(format!(

@@ -18,7 +18,7 @@ const WARNINGS_MAX: usize = 20;
 
 /// Waits for this node's attempt, and returns a warning for each written listener that failed.
 pub(super) async fn await_here(shared: &Shared, call: &Call, result: &WriteResult) -> Vec<Finding> {
-    if !result.may_change(Kind::LISTENER) {
+    if !result.may_change(Kind::Listener) {
         return Vec::new();
     }
     let mut reports = shared.admin.live.listeners().subscribe();
@@ -34,7 +34,7 @@ pub(super) async fn await_all(
     result: &WriteResult,
     members: &mut [MemberLive],
 ) -> Vec<Finding> {
-    if !result.may_change(Kind::LISTENER) {
+    if !result.may_change(Kind::Listener) {
         return Vec::new();
     }
     loop {
@@ -60,7 +60,7 @@ pub(super) async fn await_all(
 fn warnings(shared: &Shared, nodes: &[NodePorts], revision: Revision) -> Vec<Finding> {
     let state = shared.admin.cluster.state();
     let written = state
-        .resources_after(Kind::LISTENER, None)
+        .resources_after(Kind::Listener, None)
         .filter(|it| it.revision == revision);
     let is_any_open = nodes.iter().any(|it| it.opens_resources);
     let nodes = nodes.iter().filter(|it| it.opens_resources == is_any_open);

@@ -106,9 +106,8 @@ pub(crate) fn may_arise(change: &Change) -> bool {
             .any(|operation| !Written::is_numerous(operation.key().kind) || is_unknown(operation))
         || written
             .services()
-            .any(|(_, spec, _)| spec.endpoints.iter().any(|endpoint| endpoint.weight == 0))
-        || written.routes().any(|(key, route)| {
-            let spec = &route.spec;
+            .any(|(_, spec)| spec.endpoints.iter().any(|endpoint| endpoint.weight == 0))
+        || written.routes().any(|(key, spec)| {
             spec.rules
                 .iter()
                 .any(|rule| is_sticky(rule) || has_templates(rule))
@@ -132,7 +131,7 @@ fn new(change: &Change, found: &mut Findings) -> Option<()> {
     for key in change.keys() {
         affects_policies |= matches!(
             key.kind,
-            Kind::Policy | Kind::Consumer | Kind::Service | Kind::LISTENER
+            Kind::Policy | Kind::Consumer | Kind::Service | Kind::Listener
         );
         affects_policies |= key.kind.is_stream_route();
         found.add(rules::still_accepted(&before, &after, key));
@@ -161,9 +160,9 @@ fn new(change: &Change, found: &mut Findings) -> Option<()> {
     if affects_policies {
         let fronts = after
             .table
-            .services_with_options()
-            .filter(|(_, options)| options.failover.is_some());
-        keys.extend(fronts.map(|(name, _)| ResourceKey::new(Kind::Service, name.clone())));
+            .services()
+            .filter(|service| service.spec.failover.is_some());
+        keys.extend(fronts.map(|service| ResourceKey::new(Kind::Service, service.id.name.clone())));
         keys.extend(
             after
                 .state
@@ -182,7 +181,7 @@ fn new(change: &Change, found: &mut Findings) -> Option<()> {
     {
         let key = &policy.key;
         let unserved =
-            |site: &Site<'_>| places::unserved_hosts(site, key, site.table.sections(&key.name)?);
+            |site: &Site<'_>| places::unserved_hosts(site, key, site.table.policy_spec(&key.name)?);
         found.add(unserved(&after).filter(|_| {
             unserved(&before).is_none() && scope.is_none_or(|scope| scope.owns(key.name.as_str()))
         }));

@@ -4,19 +4,18 @@ use http::{HeaderMap, Method};
 use itertools::iproduct;
 use raftgate_model::ResourceKey;
 use raftgate_model::hostname::intersect;
-use raftgate_model::spec::{Filter, Place, Sections};
+use raftgate_model::spec::{Filter, Place, PolicySpec};
 use raftgate_table::decision::Facts;
 use raftgate_table::{AttachedPolicy, CompiledRule, RequestView};
 
 use crate::site::Site;
 use crate::{Fact, Finding, codes};
 
-fn guarded_place(policy: Sections<'_>) -> Option<&Place> {
+fn guarded_place(policy: &PolicySpec) -> Option<&Place> {
     policy
-        .options?
         .place
         .as_ref()
-        .filter(|_| policy.spec.enabled && policy.has_guard())
+        .filter(|_| policy.enabled && policy.has_guard())
 }
 
 fn applies(key: &ResourceKey, chain: &[AttachedPolicy]) -> bool {
@@ -46,7 +45,7 @@ pub(super) fn has_rewrite(rule: &CompiledRule) -> bool {
 pub(super) fn unserved_hosts(
     site: &Site<'_>,
     key: &ResourceKey,
-    policy: Sections<'_>,
+    policy: &PolicySpec,
 ) -> Option<Finding> {
     let place = guarded_place(policy).filter(|place| !place.hostnames.is_empty())?;
     let is_served = site.table.all_rules().any(|rule| shares_host(place, rule))
@@ -60,7 +59,7 @@ pub(super) fn unserved_hosts(
 pub(super) fn closed_stream(
     site: &Site<'_>,
     key: &ResourceKey,
-    policy: Sections<'_>,
+    policy: &PolicySpec,
 ) -> Option<Finding> {
     let place = guarded_place(policy).filter(|place| !place.paths.is_empty())?;
     let (route, _) = site.table.stream_routes().find(|(route, rule)| {
@@ -78,7 +77,7 @@ pub(super) fn closed_stream(
 pub(super) fn useless_exception(
     site: &Site<'_>,
     key: &ResourceKey,
-    policy: Sections<'_>,
+    policy: &PolicySpec,
 ) -> Option<Finding> {
     let place = guarded_place(policy).filter(|place| !place.except_paths.is_empty())?;
     let open = site.open_listeners();
@@ -117,7 +116,7 @@ pub(super) fn useless_exception(
                 .listeners()
                 .iter()
                 .map(AsRef::as_ref)
-                .chain(policy.spec.listeners.iter().map(String::as_str));
+                .chain(policy.listeners.iter().map(String::as_str));
             let hosts = Vec::from_iter(
                 rule.hostnames()
                     .chain(place.hostnames.iter().map(String::as_str))

@@ -2,7 +2,7 @@
 
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::spec::{
-    Authentication, ConsumerSpec, Cors, Filter, Listed, Rule, Sections, SigningKey,
+    Authentication, ConsumerSpec, Cors, Filter, Listed, PolicySpec, Rule, SigningKey,
 };
 use raftgate_model::{Kind, ResourceKey, known_method};
 use raftgate_table::policy::{identity_by_rule, personal_template};
@@ -13,7 +13,7 @@ use super::places;
 use crate::site::Site;
 use crate::{Finding, codes};
 
-type PolicyRule = fn(&Site<'_>, &ResourceKey, Sections<'_>) -> Option<Finding>;
+type PolicyRule = fn(&Site<'_>, &ResourceKey, &PolicySpec) -> Option<Finding>;
 
 const OF_POLICIES: &[PolicyRule] = &[
     any_consumer,
@@ -44,13 +44,13 @@ pub(super) fn about(site: &Site<'_>, key: &ResourceKey) -> Vec<Finding> {
     match key.kind {
         Kind::Policy => OF_POLICIES
             .iter()
-            .filter_map(|rule| rule(site, key, site.table.sections(&key.name)?))
+            .filter_map(|rule| rule(site, key, site.table.policy_spec(&key.name)?))
             .collect(),
         Kind::Service => sticky_drain(site, key)
             .into_iter()
             .chain(fallback_lacks_identity(site, key))
             .collect(),
-        Kind::UDP_ROUTE => Vec::from_iter(open_to_all(site, key)),
+        Kind::UdpRoute => Vec::from_iter(open_to_all(site, key)),
         _ => {
             let rules = site.table.rules_of(key).unwrap_or_default().iter();
             of_route(
@@ -113,7 +113,7 @@ pub(super) fn of_route<'r>(
     [method, host, variable].into_iter().flatten().collect()
 }
 
-fn any_consumer(site: &Site<'_>, key: &ResourceKey, _: Sections<'_>) -> Option<Finding> {
+fn any_consumer(site: &Site<'_>, key: &ResourceKey, _: &PolicySpec) -> Option<Finding> {
     let table = site.table;
     let check = |has_method: fn(&Authentication) -> bool,
                  has_credential: fn(&ConsumerSpec) -> bool| {
@@ -184,15 +184,10 @@ pub(super) fn still_accepted(
     Some(codes::still_accepted(key, (Kind::Policy, &policy.name)))
 }
 
-fn shared_access_token(
-    site: &Site<'_>,
-    key: &ResourceKey,
-    policy: Sections<'_>,
-) -> Option<Finding> {
-    let options = policy.options?;
-    (options.login.as_ref()?.forwards_access_token && options.place.is_none()).then_some(())?;
+fn shared_access_token(site: &Site<'_>, key: &ResourceKey, policy: &PolicySpec) -> Option<Finding> {
+    (policy.login.as_ref()?.forwards_access_token && policy.place.is_none()).then_some(())?;
     let fields = [
-        ("listeners", &*policy.spec.listeners),
+        ("listeners", &*policy.listeners),
         ("offeredTo", &uncompiled(site, key)?.offered_to),
     ];
     let (field, _) = fields.iter().find(|(_, entries)| !entries.is_empty())?;
@@ -202,9 +197,9 @@ fn shared_access_token(
 fn template_stops_cache(
     site: &Site<'_>,
     key: &ResourceKey,
-    policy: Sections<'_>,
+    policy: &PolicySpec,
 ) -> Option<Finding> {
-    let settings = policy.options?.cache.as_ref()?;
+    let settings = policy.cache.as_ref()?;
     let table = site.table;
     let open = site.open_listeners();
     let of_rule = |rule: &CompiledRule, chain: &[AttachedPolicy]| {
@@ -220,7 +215,7 @@ fn template_stops_cache(
             });
         let of_policies = chain
             .iter()
-            .filter_map(|own| table.modifiers_of(own))
+            .filter_map(|own| own.spec())
             .flat_map(|own| &own.filters);
         let of_backends = rule
             .rule
@@ -240,10 +235,10 @@ fn template_stops_cache(
             header.as_str(),
         ))
     };
-    let options = table
+    let is_of_policy = table
         .all_policies()
-        .filter_map(|own| table.sections(&own.name)?.options);
-    let is_of_policy = options.flat_map(|own| &own.filters).any(has_templates);
+        .flat_map(|own| &own.spec.filters)
+        .any(has_templates);
     let rules = table
         .all_rules()
         .filter(|rule| is_of_policy || super::has_templates(&rule.rule));
@@ -252,8 +247,8 @@ fn template_stops_cache(
     chains.find_map(|(rule, chain)| of_rule(rule, &chain))
 }
 
-fn no_method(site: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
-    let methods = policy.spec.authentication.as_ref()?;
+fn no_method(site: &Site<'_>, key: &ResourceKey, policy: &PolicySpec) -> Option<Finding> {
+    let methods = policy.authentication.as_ref()?;
     let has_method = methods.api_key.is_some()
         || methods.basic.is_some()
         || !methods.jwt.is_empty()
@@ -280,21 +275,19 @@ fn unknown_in_cors(key: &ResourceKey, cors: &Cors) -> Option<Finding> {
         .find_map(|name| unknown_method(key, name.trim()))
 }
 
-fn unknown_in_policy(_: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
+fn unknown_in_policy(_: &Site<'_>, key: &ResourceKey, policy: &PolicySpec) -> Option<Finding> {
     let mut methods = policy
-        .spec
         .access
         .iter()
         .flatten()
         .flat_map(|rule| &rule.methods);
     methods
         .find_map(|method| unknown_method(key, method.as_str()))
-        .or_else(|| unknown_in_cors(key, policy.spec.cors.as_ref()?))
+        .or_else(|| unknown_in_cors(key, policy.cors.as_ref()?))
 }
 
-fn variable_in_policy(_: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
+fn variable_in_policy(_: &Site<'_>, key: &ResourceKey, policy: &PolicySpec) -> Option<Finding> {
     policy
-        .options?
         .filters
         .iter()
         .find_map(|filter| nginx_variable(key, filter))
@@ -337,11 +330,11 @@ fn nginx_variable(key: &ResourceKey, filter: &Filter) -> Option<Finding> {
         })
 }
 
-fn unused_guard(site: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
+fn unused_guard(site: &Site<'_>, key: &ResourceKey, policy: &PolicySpec) -> Option<Finding> {
     (!site.is_of_write
         && policy.has_guard()
-        && policy.spec.enabled
-        && policy.spec.listeners.is_empty()
+        && policy.enabled
+        && policy.listeners.is_empty()
         && site.unnamed().contains(key))
     .then_some(())?;
     let name = key.name.as_str();
@@ -349,7 +342,7 @@ fn unused_guard(site: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Opt
         .state
         .access()
         .accounts_after(None)
-        .filter_map(|account| account.whole()?.spec.scope.as_ref());
+        .filter_map(|account| account.spec()?.scope.as_ref());
     let is_offered = scopes.any(|scope| scope.knows(key.kind, name) && !scope.owns(name))
         || !uncompiled(site, key)?.offered_to.is_empty();
     (!is_offered).then(|| codes::unused_guard(key))
@@ -367,7 +360,7 @@ fn sticky_drain(site: &Site<'_>, key: &ResourceKey) -> Option<Finding> {
 
 fn fallback_lacks_identity(site: &Site<'_>, key: &ResourceKey) -> Option<Finding> {
     let table = site.table;
-    let fallback = table.service(&table.service_options(&key.name)?.failover.as_ref()?.service)?;
+    let fallback = table.service(&table.service(&key.name)?.spec.failover.as_ref()?.service)?;
     let own = table.service(&key.name)?.spec.policies.iter();
     own.filter(|name| !fallback.spec.policies.contains(name))
         .find_map(|name| {

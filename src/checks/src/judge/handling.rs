@@ -42,7 +42,16 @@ impl Difference {
             .iter()
             .flat_map(|backend| &backend.filters)
             .chain(&after.filters);
-        let reads_match = filters.any(|filter| is_of_request(&filter));
+        let reads_match = filters.any(|filter| {
+            is_of_request(&filter)
+                && !matches!(
+                    filter,
+                    Filter::NotFound
+                        | Filter::PreservePath { .. }
+                        | Filter::Bypasses(_)
+                        | Filter::WrittenIndexes(_)
+                )
+        });
         let is_same_request = before.backend_refs == after.backend_refs
             && before
                 .filters
@@ -50,12 +59,8 @@ impl Difference {
                 .filter(is_of_request)
                 .eq(after.filters.iter().filter(is_of_request))
             && (before.matches == after.matches || !reads_match)
-            && (
-                &before.retry,
-                &before.limits,
-                old.options(),
-                old.unservable(),
-            ) == (&after.retry, &after.limits, new.options(), new.unservable());
+            && (&before.retry, &before.limits, old.unservable())
+                == (&after.retry, &after.limits, new.unservable());
         if !is_same_request {
             Difference::Any
         } else if before.filters == after.filters && before.timeouts == after.timeouts {

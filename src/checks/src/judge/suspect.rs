@@ -172,7 +172,7 @@ impl<'s> Edit<'s> {
             Kind::Policy => self.fields().any(|field| {
                 is_guard(field) && (field == "authentication" || !self.after[field].is_null())
             }),
-            Kind::LISTENER => {
+            Kind::Listener => {
                 has_both
                     && (["/tls/clientCA", "/tls/minVersion", "/tls/cipherSuites"]
                         .iter()
@@ -316,7 +316,7 @@ impl<'s> Suspect<'s> {
             && matches!(outcome.response.0, 429 | 503)
         {
             f64::INFINITY
-        } else if self.keys().any(|key| key.kind == Kind::LISTENER) {
+        } else if self.keys().any(|key| key.kind == Kind::Listener) {
             LISTENER_SECONDS
         } else {
             0.0

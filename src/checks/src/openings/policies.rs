@@ -1,7 +1,7 @@
 //! Finds the sections of a policy that admit more callers than they seem to.
 
 use raftgate_model::intent::Intent;
-use raftgate_model::spec::{AuthStyle, Guard, PathMatchType, Sections};
+use raftgate_model::spec::{AuthStyle, Guard, PathMatchType, PolicySpec};
 use raftgate_model::{Kind, ResourceKey};
 use raftgate_table::CompiledRule;
 use serde_json::Value;
@@ -51,27 +51,23 @@ const PUBLIC_MAIL: [&str; 6] = [
 struct Policy<'a> {
     site: &'a Site<'a>,
     key: &'a ResourceKey,
-    sections: Sections<'a>,
+    spec: &'a PolicySpec,
 }
 
 /// Returns the openings of a policy that it does not state as its intent.
 pub(super) fn of(site: &Site<'_>, key: &ResourceKey) -> Option<Vec<Finding>> {
     let stored = &site.state.get(key)?.spec;
-    let sections = site
+    let spec = site
         .table
-        .sections(&key.name)
-        .filter(|sections| sections.spec.enabled)?;
-    let policy = Policy {
-        site,
-        key,
-        sections,
-    };
+        .policy_spec(&key.name)
+        .filter(|spec| spec.enabled)?;
+    let policy = Policy { site, key, spec };
     let is_unstated = |intent: Intent| !intent.is_stated_in(stored);
     let mut found = policy.undeclared_globals();
     if is_unstated(Intent::AnyAddress) {
         found.extend(policy.any_address());
     }
-    if is_unstated(Intent::AnyAudience) && sections.spec.authentication.is_some() {
+    if is_unstated(Intent::AnyAudience) && spec.authentication.is_some() {
         found.extend(policy.any_audience(&serde_json::from_slice(stored).ok()?));
     }
     if is_unstated(Intent::AuthWithoutPath) {
@@ -86,18 +82,18 @@ pub(super) fn of(site: &Site<'_>, key: &ResourceKey) -> Option<Vec<Finding>> {
 /// Returns true if a policy trusts a provider at which anybody can create an account.
 pub(super) fn is_public(site: &Site<'_>, key: &ResourceKey) -> bool {
     site.table
-        .sections(&key.name)
-        .is_some_and(|sections| public_issuers(sections).next().is_some())
+        .policy_spec(&key.name)
+        .is_some_and(|spec| public_issuers(spec).next().is_some())
 }
 
 /// Returns the public providers whose accounts the policy does not limit, each with the pointer of its settings.
-fn public_issuers(sections: Sections<'_>) -> impl Iterator<Item = (&'static str, &str)> {
+fn public_issuers(spec: &PolicySpec) -> impl Iterator<Item = (&'static str, &str)> {
     fn bare(issuer: &str) -> &str {
         issuer.trim_start_matches("https://").trim_end_matches('/')
     }
-    let login = sections
-        .options
-        .and_then(|options| options.login.as_ref())
+    let login = spec
+        .login
+        .as_ref()
         .filter(|login| {
             // Google's parameter `hd` only preselects a domain, and the user can remove it.
             let is_public = PUBLIC_LOGINS.contains(&bare(&login.tokens.issuer))
@@ -107,8 +103,7 @@ fn public_issuers(sections: Sections<'_>) -> impl Iterator<Item = (&'static str,
             is_public && (domains.is_empty() || has_public_mail)
         })
         .map(|login| ("/authentication/oidc", bare(&login.tokens.issuer)));
-    let of_tokens = sections
-        .spec
+    let of_tokens = spec
         .authentication
         .iter()
         .flat_map(|methods| methods.jwt.iter())
@@ -137,7 +132,7 @@ impl Policy<'_> {
             let mut attached = self.site.chains_of(rule, &open).flatten();
             attached.any(|policy| policy.name == self.key.name && policy.spec().is_some())
         };
-        let is_everywhere = !self.sections.spec.listeners.is_empty();
+        let is_everywhere = !self.spec.listeners.is_empty();
         let rule = table
             .all_rules()
             .find(|rule| (is_everywhere || table.may_have_own_guard(rule)) && has_policy(rule));
@@ -170,8 +165,7 @@ impl Policy<'_> {
     }
 
     fn any_address(&self) -> Option<Finding> {
-        let is_empty =
-            self.sections.spec.addresses.is_some() && !self.sections.protects(Guard::Addresses);
+        let is_empty = self.spec.addresses.is_some() && !self.spec.protects(Guard::Addresses);
         is_empty.then(|| codes::any_address(self.key, self.request()))
     }
 
@@ -205,14 +199,11 @@ impl Policy<'_> {
     }
 
     fn auth_without_path(&self) -> Option<Finding> {
-        let auth = self.sections.spec.external_auth.as_ref()?;
+        let auth = self.spec.external_auth.as_ref()?;
         let mut segments = auth.path.split('/');
         let has_prefix =
             segments.clone().any(|one| !matches!(one, "" | ".")) && segments.all(|one| one != "..");
-        let is_standard = self
-            .sections
-            .options
-            .is_some_and(|options| options.auth.style == AuthStyle::GatewayApi);
+        let is_standard = auth.style == AuthStyle::GatewayApi;
         (!has_prefix && auth.path_override.is_none() && !is_standard).then(|| {
             codes::auth_without_path(
                 self.key,
@@ -223,7 +214,7 @@ impl Policy<'_> {
     }
 
     fn open_logins(&self) -> Vec<Finding> {
-        public_issuers(self.sections)
+        public_issuers(self.spec)
             .filter(|_| self.site.uses().unchecked.contains(&self.key.name))
             .map(|(pointer, issuer)| {
                 codes::open_login(self.key, pointer, self.request(), issuer.to_owned())
@@ -232,10 +223,7 @@ impl Policy<'_> {
     }
 
     fn undeclared_globals(&self) -> Vec<Finding> {
-        let script = self
-            .sections
-            .options
-            .and_then(|options| options.script.as_ref());
+        let script = self.spec.script.as_ref();
         match script.map(raftgate_script::undeclared_globals) {
             None => Vec::new(),
             Some(Err(_)) => vec![codes::check_failed()],

@@ -182,7 +182,7 @@ pub(super) fn new(change: &Change, found: &mut Findings) -> Option<()> {
     let own = &change.place.own_ports;
     let written = change.written.documents.iter();
     let written = written.filter_map(|document| match &document.content {
-        Content::Service(spec, _) => Some((&document.key, (spec, &document.bytes))),
+        Content::Service(spec) => Some((&document.key, (spec, &document.bytes))),
         _ => None,
     });
     let written = BTreeMap::from_iter(written);

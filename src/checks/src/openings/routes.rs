@@ -37,9 +37,9 @@ pub(super) fn literal_guards(site: &Site<'_>, key: &ResourceKey) -> Option<Vec<F
     // The table has normalised paths, in which some characters of patterns are escaped.
     let spec: Value = serde_json::from_slice(&site.state.get(key)?.spec).ok()?;
     let is_guard = |name: &&Name| {
-        site.table.sections(name).is_some_and(|sections| {
-            sections.spec.enabled && sections.has_guard() && !sections.hides_nothing()
-        })
+        site.table
+            .policy_spec(name)
+            .is_some_and(|spec| spec.enabled && spec.has_guard() && !spec.hides_nothing())
     };
     let source = ManagedBy::of(&site.state.get(key)?.spec);
     let mut found = Vec::new();

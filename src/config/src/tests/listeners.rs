@@ -49,7 +49,7 @@ fn the_kind_and_the_file_have_the_same_keys() {
         }
         count
     };
-    let spec = Kind::LISTENER.info().spec();
+    let spec = Kind::Listener.info().spec();
     let shared = compare(spec, "", &["port", "bindPort", "managedBy"]);
     compare(&spec.field("tls").unwrap().ty, "tls.", &["certificateRefs"]);
     // Only the file has `name` and `address`.

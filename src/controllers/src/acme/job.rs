@@ -129,7 +129,7 @@ impl Job {
 
     /// Places a new order and writes it to the log.
     async fn place(&mut self) -> Result<OpenOrder, Failure> {
-        let key_type = self.work.issuer.key_type;
+        let key_type = self.work.issuer.spec.key_type;
         let key = tokio::task::spawn_blocking(move || new_key(key_type)).await;
         let key = key
             .map_err(Failure::interrupted)?

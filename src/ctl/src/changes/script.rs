@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use itertools::Itertools as _;
 use raftgate_model::schema::respell::respelled;
-use raftgate_model::spec::parse_policy_settings;
+use raftgate_model::spec::parse_policy;
 use raftgate_model::{Kind, Name};
 use serde_json::{Map, Value};
 
@@ -58,10 +58,9 @@ fn policies(files: &[PathBuf]) -> anyhow::Result<Vec<Value>> {
 /// Returns the title and the result of each check.
 fn results(name: &Name, spec: &Value) -> Vec<(String, Result<(), String>)> {
     let respelled = || respelled(Kind::Policy.info().spec(), spec);
-    let parsed = parse_policy_settings(spec)
-        .or_else(|errors| parse_policy_settings(&respelled().ok_or(errors)?));
+    let parsed = parse_policy(spec).or_else(|errors| parse_policy(&respelled().ok_or(errors)?));
     let script = match parsed {
-        Ok(parsed) => parsed.spec.1.script.unwrap_or_default(),
+        Ok(parsed) => parsed.spec.script.unwrap_or_default(),
         Err(errors) => {
             return errors
                 .into_iter()

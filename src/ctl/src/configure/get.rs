@@ -61,7 +61,7 @@ pub(crate) async fn get(
                 print_endpoints(client, name).await?;
             } else if kind == Kind::Discovery {
                 print_registries(client, Some(name)).await?;
-            } else if kind == Kind::LISTENER {
+            } else if kind == Kind::Listener {
                 print_ports(client, Some(name), resource.revision).await?;
             }
         }
@@ -89,7 +89,7 @@ pub(crate) async fn get(
     ignore_broken_pipe(printed.and_then(|()| pages.end()))?;
     match (kind, output) {
         (Kind::Discovery, Output::Table) => print_registries(client, None).await,
-        (Kind::LISTENER, Output::Table) => print_ports(client, None, newest).await,
+        (Kind::Listener, Output::Table) => print_ports(client, None, newest).await,
         _ => Ok(()),
     }
 }

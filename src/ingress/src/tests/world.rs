@@ -265,7 +265,7 @@ impl World {
             }
         });
         match rule.backend_refs.is_empty() {
-            true if matched.rule.is_not_found() => "404".to_owned(),
+            true if matched.rule.rule.is_not_found() => "404".to_owned(),
             true => "500".to_owned(),
             false => format!("{} {path}", services.format(",")),
         }

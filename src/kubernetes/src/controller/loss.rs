@@ -41,7 +41,7 @@ impl Loss {
             |spec| ManagedBy::of(spec).is_some_and(|owner| owner.kind.starts_with("Ingress"));
         let stored = keys.iter().filter_map(|key| state.get(key));
         let stored = Vec::from_iter(
-            stored.filter(|it| it.key.kind != Kind::LISTENER || !is_of_ingress(&it.spec)),
+            stored.filter(|it| it.key.kind != Kind::Listener || !is_of_ingress(&it.spec)),
         );
         // A route that has been replaced is not lost, and would take the requests of its successor.
         let new = keys.iter().filter(|key| state.get(key).is_none());
@@ -61,7 +61,7 @@ impl Loss {
         };
         let kinds = [
             None,
-            Some(Kind::LISTENER),
+            Some(Kind::Listener),
             Some(Kind::Route),
             Some(Kind::Service),
         ];

@@ -221,7 +221,7 @@ fn ports_key(discovery: &ResourceKey) -> String {
 fn depth(kind: Kind) -> u8 {
     match kind {
         Kind::Certificate | Kind::Consumer => 0,
-        Kind::Service | Kind::LISTENER => 1,
+        Kind::Service | Kind::Listener => 1,
         Kind::Policy => 2,
         _ => 3,
     }

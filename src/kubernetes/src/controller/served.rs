@@ -119,7 +119,7 @@ async fn track(
         let state = states.borrow().clone();
         let revision = state.revision();
         let listeners: Vec<Revision> = state
-            .resources_after(Kind::LISTENER, None)
+            .resources_after(Kind::Listener, None)
             .map(|it| it.revision)
             .collect();
         drop(state);

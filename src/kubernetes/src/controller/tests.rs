@@ -194,7 +194,7 @@ async fn a_revision_is_served_once_every_ready_pod_has_opened_its_ports() {
         tasks.run_until(until(text, has_text)).await;
     };
     leader
-        .put(Kind::LISTENER, "http", json!({"port": 80}))
+        .put(Kind::Listener, "http", json!({"port": 80}))
         .await;
     let revision = Some(options.node.state().revision());
     is_blocked("has no ready pod").await;

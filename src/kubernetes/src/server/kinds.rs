@@ -134,9 +134,9 @@ impl ObjectKind {
         match self {
             Self::HTTPRoute => Some(Kind::Route),
             Self::GRPCRoute => Some(Kind::GrpcRoute),
-            Self::TLSRoute => Some(Kind::TLS_ROUTE),
-            Self::TCPRoute => Some(Kind::TCP_ROUTE),
-            Self::UDPRoute => Some(Kind::UDP_ROUTE),
+            Self::TLSRoute => Some(Kind::TlsRoute),
+            Self::TCPRoute => Some(Kind::TcpRoute),
+            Self::UDPRoute => Some(Kind::UdpRoute),
             _ => None,
         }
     }

@@ -18,7 +18,7 @@ const PRESERVED: &str = "x-kubernetes-preserve-unknown-fields";
 fn schema(ty: &Type) -> Value {
     match ty {
         Type::Bool => json!({"type": "boolean"}),
-        _ if ty.is_count() => json!({"type": "integer", "minimum": 0}),
+        Type::Count => json!({"type": "integer", "minimum": 0}),
         Type::Integer(range) => {
             json!({"type": "integer", "minimum": range.start(), "maximum": range.end()})
         }

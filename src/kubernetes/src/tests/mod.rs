@@ -279,7 +279,7 @@ async fn a_gateway_gets_a_service_and_waits_for_its_pods() {
             "gateway: {pods: shop/proxies, proxyProtocol: true}",
         )
         .await;
-    let listener = || leader.get(Kind::LISTENER, "k8s_shop_edge_busy");
+    let listener = || leader.get(Kind::Listener, "k8s_shop_edge_busy");
     until("the controller restarts", || {
         listener()["proxyProtocol"] == true
     })

@@ -47,7 +47,7 @@ async fn publish(node: Node, live: Arc<Live>) {
             opens_resources: true,
             ..NodeListeners::default()
         };
-        if let Some(listener) = new.get(&key(Kind::LISTENER, UNBINDABLE)) {
+        if let Some(listener) = new.get(&key(Kind::Listener, UNBINDABLE)) {
             let failure = ListenerFailure {
                 state: "PortUnavailable".to_owned(),
                 reason: "in use".to_owned(),

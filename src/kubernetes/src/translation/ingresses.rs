@@ -218,7 +218,7 @@ impl Ingresses {
     pub(super) fn plan_listeners(&mut self, reader: &Reader<'_>, settings: &IngressSettings) {
         let plan = |(name, spec): (String, Value)| {
             let name = Name::new(&name).map_err(|error| Fault::new("Invalid", error))?;
-            reader.plan(&reader.claim(ResourceKey::new(Kind::LISTENER, name))?, spec)
+            reader.plan(&reader.claim(ResourceKey::new(Kind::Listener, name))?, spec)
         };
         let plan_default = |(namespace, name): &(String, String)| {
             let id = Id::new(ObjectKind::Secret, namespace, name);

@@ -216,7 +216,7 @@ pub(super) fn keep_hosts(reader: &Reader<'_>, all: &[(&Object, &Listener)]) {
         }
         reader.settings.gateway.front.write(&mut resource);
         let key = reader.key(
-            Kind::LISTENER,
+            Kind::Listener,
             &owner.id,
             &format!("{}_closed", suffix(owner, &stopped.name)),
         );
@@ -399,7 +399,7 @@ impl<'a> Builder<'a> {
         // Without `certificateRefs`, the resource would serve all certificates.
         let lacks_certificate = listener.terminates && listener.certificates.is_empty();
         if context.is_accepted && !listener.kinds.is_empty() && !lacks_certificate {
-            let key = self.reader.key(Kind::LISTENER, &parent.id, &suffix)?;
+            let key = self.reader.key(Kind::Listener, &parent.id, &suffix)?;
             self.reader.plan(&key, resource)?;
             listener.resource = Some(key);
         }

@@ -187,7 +187,7 @@ fn groups<'a>(
     let mut groups: Vec<Group<'a>> = Vec::new();
     for (parent, listener) in attached {
         let client_certificate = parent.client_certificate.as_ref();
-        let terminates = kind == Kind::TLS_ROUTE && listener.terminates;
+        let terminates = kind == Kind::TlsRoute && listener.terminates;
         let served = listener.resource.iter().map(|it| &it.name);
         let policies = Vec::from_iter(&listener.policies);
         let is_same = |it: &&mut Group<'a>| {

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Access, AccessRefusal, Account, AccountDocument, AccountOptions, Token};
+use super::{Access, AccessRefusal, Account, AccountSpec, Token};
 use crate::limits::{
     ACCESS_EVENTS_MAX, ACCESS_LEVEL, ACCOUNTS_MAX, DOMAINS_LEVEL, SHARES_LEVEL,
     TOKENS_PER_ACCOUNT_MAX,
@@ -39,20 +39,25 @@ impl AccessChange {
     /// Returns the feature level that the change requires.
     pub(crate) fn feature_level(&self) -> u32 {
         let document = match self {
-            AccessChange::Put { document, .. } => AccountDocument::read(document),
+            AccessChange::Put { document, .. } => {
+                serde_json::from_slice::<AccountSpec>(document).ok()
+            }
             _ => None,
         };
         match document {
             Some(own)
                 if own
-                    .spec
                     .scope
                     .as_ref()
                     .is_some_and(super::Scope::takes_free_hosts) =>
             {
                 DOMAINS_LEVEL
             }
-            Some(own) if own.options != AccountOptions::default() => SHARES_LEVEL,
+            Some(own)
+                if own.selectable || !own.subject_patterns.is_empty() || own.limits().is_some() =>
+            {
+                SHARES_LEVEL
+            }
             _ => ACCESS_LEVEL,
         }
     }

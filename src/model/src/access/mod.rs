@@ -7,7 +7,7 @@
 //! receiving node lags.
 
 mod change;
-mod options;
+mod patterns;
 mod scope;
 mod spec;
 #[cfg(test)]
@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 pub use self::change::{AccessChange, AccessEvent, AccessEventKind};
-pub use self::options::{AccountDocument, AccountOptions, ScopeLimits, matches_pattern};
+pub use self::patterns::matches_pattern;
 pub(crate) use self::scope::SCRIPTS;
-pub use self::scope::{Scope, ScopeError, change_past_guards};
+pub use self::scope::{Scope, ScopeError, ScopeLimits, change_past_guards};
 pub use self::spec::deserialize;
 pub use self::spec::{AccountSpec, Role, account_name};
 pub use self::token::{
@@ -118,7 +118,7 @@ pub struct Account {
     /// The tokens, oldest first.
     pub tokens: Vec<Token>,
     #[serde(skip)]
-    spec: OnceLock<Option<AccountDocument>>,
+    spec: OnceLock<Option<AccountSpec>>,
 }
 
 impl PartialEq for Account {
@@ -132,12 +132,7 @@ impl Eq for Account {}
 impl Account {
     /// Returns the account's rights, or `None` if this version cannot read them.
     pub fn spec(&self) -> Option<&AccountSpec> {
-        self.whole().map(|document| &document.spec)
-    }
-
-    /// Returns all fields, or `None` if this version cannot read them.
-    pub fn whole(&self) -> Option<&AccountDocument> {
-        let read = || AccountDocument::read(&self.document);
+        let read = || serde_json::from_slice(&self.document).ok();
         self.spec.get_or_init(read).as_ref()
     }
 

@@ -10,7 +10,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::options::{ScopeOptions, add_fields};
 use super::spec::error;
 use crate::kinds::policy::networks::parse_network;
 use crate::kinds::service::options::{check_socket, relative, socket_path};
@@ -29,7 +28,7 @@ const FREE_HOSTS: &str = "*";
 /// The names, hosts and addresses that belong to an account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(!deny_unknown_fields, transform = add_fields::<ScopeOptions>)]
+#[schemars(!deny_unknown_fields)]
 pub struct Scope {
     /// The account sees and changes only resources whose name starts with one of these.
     pub prefixes: Vec<String>,
@@ -48,6 +47,31 @@ pub struct Scope {
     /// script.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub r#use: Vec<String>,
+    /// The limits for the account's writes and tails. The default is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<ScopeLimits>,
+}
+
+/// The upper limits for the resources of a scope. They refuse only writes that add to the usage.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(!deny_unknown_fields)]
+pub struct ScopeLimits {
+    /// The number of resources with the scope's prefixes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resources: Option<u32>,
+    /// The number of regular expressions in their matches.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expressions: Option<u32>,
+    /// The size of their names and specs as JSON, in bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u32>,
+    /// The number of tails that the account has open at one time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tails: Option<u32>,
+    /// The number of hosts in its routes for which an `ACMEIssuer` orders certificates.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_hosts: Option<u32>,
 }
 
 /// The part of a request that exceeds a scope, with the entry that the scope lacks.
@@ -194,7 +218,7 @@ impl Scope {
 
     /// Checks that the account may name a listener that has `routes: Named` or `protocol: TCP`.
     pub fn check_listener(&self, name: &str) -> Checked {
-        let checked = self.check_entry(&format!("{}/{name}", Kind::LISTENER), |it, own| it == own);
+        let checked = self.check_entry(&format!("{}/{name}", Kind::Listener), |it, own| it == own);
         checked.map_err(|error| error.at("/listeners"))
     }
 
@@ -380,7 +404,7 @@ impl Scope {
             require(is_named, || {
                 format!("/hostnames: {host:?} is not in `scope.hostnames` {hostnames:?}")
             })?;
-            require(kind != Kind::TLS_ROUTE, || {
+            require(kind != Kind::TlsRoute, || {
                 format!("/hostnames: a TLSRoute needs all of {host:?} in `scope.hostnames`")
             })?;
             // A GRPCRoute deactivates the younger Routes of its hosts, whatever their paths are.
@@ -503,7 +527,7 @@ fn use_entry(text: &str) -> Result<String, String> {
     let mut parts = text.splitn(3, '/');
     let kind = parts.next().and_then(Kind::from_typed).ok_or(expected)?;
     let name = Name::new(parts.next().ok_or(expected)?).map_err(|error| error.to_string())?;
-    if kind.info().if_deleted.is_none() && kind != Kind::LISTENER {
+    if kind.info().if_deleted.is_none() && kind != Kind::Listener {
         return Err(format!("no resource can refer to a {kind}"));
     }
     match parts.next() {

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_path_to_error::Segment;
 
-use super::options::{AccountOptions, add_fields};
-use super::{ANONYMOUS, Scope};
+use super::patterns::{matches_pattern, mistake};
+use super::{ANONYMOUS, Scope, ScopeLimits};
 use crate::Name;
 use crate::schema::escaped;
 use crate::spec::{FieldError, canonical};
@@ -71,8 +71,8 @@ impl fmt::Display for Role {
 
 /// The rights of an account, and the identities other than tokens that have them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(!deny_unknown_fields, transform = add_fields::<AccountOptions>)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(!deny_unknown_fields)]
 pub struct AccountSpec {
     /// The calls that the account may make.
     pub role: Role,
@@ -88,6 +88,13 @@ pub struct AccountSpec {
     /// The names in client certificates that act as this account.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<String>,
+    /// Patterns for whole subjects, such as `repo:acme/*:ref:refs/heads/main`. A `*` matches any
+    /// text without `:` and `/`. Accounts that list the subject or a group take precedence.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub subject_patterns: Vec<String>,
+    /// Whether a client that matches several accounts may choose this one with `Raftgate-Account`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub selectable: bool,
 }
 
 impl AccountSpec {
@@ -98,10 +105,14 @@ impl AccountSpec {
             let message = "must be an object with `prefixes`; omit the field for no limits";
             return Err(vec![error("/scope", message)]);
         }
-        let mut spec: AccountSpec = deserialize(document).map_err(|error| vec![error])?;
+        let mut spec: AccountSpec =
+            deserialize(&respelled(document.clone())).map_err(|error| vec![error])?;
         let mut errors = Vec::new();
         if let Some(scope) = &mut spec.scope {
             errors.extend(scope.normalize());
+            scope
+                .limits
+                .take_if(|limits| *limits == ScopeLimits::default());
             if matches!(spec.role, Role::Metrics | Role::Admin) {
                 let message = format!(
                     "the role {} applies to the whole cluster; use endpoints, viewer or editor",
@@ -122,7 +133,23 @@ impl AccountSpec {
             let wrong = entries.iter().position(is_wrong);
             errors.extend(wrong.map(|index| error(format!("/{field}/{index}"), message)));
         }
+        for (index, pattern) in spec.subject_patterns.iter().enumerate() {
+            errors.extend(
+                mistake(pattern).map(|problem| error(format!("/subjectPatterns/{index}"), problem)),
+            );
+        }
         errors.is_empty().then_some(spec).ok_or(errors)
+    }
+
+    /// Returns the limits of the scope, if there are any.
+    pub fn limits(&self) -> Option<ScopeLimits> {
+        self.scope.as_ref()?.limits
+    }
+
+    /// Returns true if one of the patterns matches `subject`.
+    pub fn matches(&self, subject: &str) -> bool {
+        let mut patterns = self.subject_patterns.iter();
+        patterns.any(|pattern| matches_pattern(pattern, subject))
     }
 
     /// Returns the spec as canonical JSON.
@@ -131,8 +158,20 @@ impl AccountSpec {
     }
 }
 
+/// Converts `scripts: true` in a scope to its entry in `use`.
+fn respelled(mut document: Value) -> Value {
+    if let Some(scope) = document.get_mut("scope").and_then(Value::as_object_mut)
+        && scope.get("scripts").is_some_and(Value::is_boolean)
+        && scope.remove("scripts") == Some(Value::Bool(true))
+        && let Value::Array(entries) = scope.entry("use").or_insert(Value::Array(Vec::new()))
+    {
+        entries.push(super::scope::SCRIPTS.into());
+    }
+    document
+}
+
 /// Returns an account's document as canonical JSON, unless it is too large.
-pub(super) fn stored_form(document: &Value) -> Result<Bytes, FieldError> {
+fn stored_form(document: &Value) -> Result<Bytes, FieldError> {
     let document = canonical(document)?;
     match document.len() {
         ..=DOCUMENT_BYTES_MAX => Ok(document),

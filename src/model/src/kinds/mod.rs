@@ -55,8 +55,15 @@ pub enum Kind {
     Consumer,
     /// A certificate authority from which the cluster orders certificates.
     AcmeIssuer,
-    /// A kind without its own variant: one of the constants, such as [`Kind::LISTENER`], or a kind
-    /// from a later version, which is stored and passed on unchanged.
+    /// A port on which the nodes accept clients.
+    Listener,
+    /// A route for the connections of TCP listeners (Gateway API `TCPRoute`).
+    TcpRoute,
+    /// A route for TLS connections, by server name (Gateway API `TLSRoute`).
+    TlsRoute,
+    /// A route for the flows of UDP listeners (Gateway API `UDPRoute`).
+    UdpRoute,
+    /// A kind from a later version, which is stored and passed on unchanged.
     Unknown(u16),
 }
 
@@ -92,19 +99,11 @@ pub struct KindInfo {
 /// The parser of a kind of route. All of them produce the same typed spec.
 pub type RouteReader = fn(&Document<'_>) -> Result<Parsed<RouteSpec>, Vec<FieldError>>;
 
-/// Like [`RouteReader`], with the fields that [`RouteSpec`] lacks.
-pub type SettingsReader =
-    fn(&Document<'_>) -> Result<Parsed<crate::spec::RouteSettings>, Vec<FieldError>>;
-
 /// The part that a kind plays in a request.
 #[derive(Debug)]
 enum Role {
     /// Matches requests.
-    Route {
-        read: RouteReader,
-        read_all: SettingsReader,
-        is_grpc: bool,
-    },
+    Route { read: RouteReader, is_grpc: bool },
     /// Receives requests.
     Backend,
     /// Only configures how requests are handled.
@@ -177,15 +176,6 @@ impl KindInfo {
 }
 
 impl Kind {
-    /// A port on which the nodes accept clients.
-    pub const LISTENER: Kind = Kind::Unknown(9);
-    /// A route for the connections of TCP listeners (Gateway API `TCPRoute`).
-    pub const TCP_ROUTE: Kind = Kind::Unknown(10);
-    /// A route for TLS connections, by server name (Gateway API `TLSRoute`).
-    pub const TLS_ROUTE: Kind = Kind::Unknown(11);
-    /// A route for the flows of UDP listeners (Gateway API `UDPRoute`).
-    pub const UDP_ROUTE: Kind = Kind::Unknown(12);
-
     /// The kinds that this version serves. The list grows in later versions.
     pub const ALL: [Kind; 12] = [
         Kind::Route,
@@ -196,10 +186,10 @@ impl Kind {
         Kind::Policy,
         Kind::Consumer,
         Kind::AcmeIssuer,
-        Kind::LISTENER,
-        Kind::TCP_ROUTE,
-        Kind::TLS_ROUTE,
-        Kind::UDP_ROUTE,
+        Kind::Listener,
+        Kind::TcpRoute,
+        Kind::TlsRoute,
+        Kind::UdpRoute,
     ];
 
     /// Returns the declaration of the kind.
@@ -213,10 +203,10 @@ impl Kind {
             Kind::Policy => &policy::KIND,
             Kind::Consumer => &consumer::KIND,
             Kind::AcmeIssuer => &acme_issuer::KIND,
-            Kind::LISTENER => &listener::KIND,
-            Kind::TCP_ROUTE => &stream_route::TCP_KIND,
-            Kind::TLS_ROUTE => &stream_route::TLS_KIND,
-            Kind::UDP_ROUTE => &stream_route::UDP_KIND,
+            Kind::Listener => &listener::KIND,
+            Kind::TcpRoute => &stream_route::TCP_KIND,
+            Kind::TlsRoute => &stream_route::TLS_KIND,
+            Kind::UdpRoute => &stream_route::UDP_KIND,
             Kind::Unknown(_) => &UNKNOWN,
         }
     }
@@ -233,26 +223,18 @@ impl Kind {
 
     /// Returns true if resources of this kind match whole connections or flows.
     pub fn is_stream_route(self) -> bool {
-        self == Kind::TLS_ROUTE || self.claims_listeners()
+        self == Kind::TlsRoute || self.claims_listeners()
     }
 
     /// Returns true if a route of this kind gets everything that arrives at its listeners.
     pub fn claims_listeners(self) -> bool {
-        matches!(self, Kind::TCP_ROUTE | Kind::UDP_ROUTE)
+        matches!(self, Kind::TcpRoute | Kind::UdpRoute)
     }
 
     /// Returns the parser of the spec, if the kind is a route.
     pub fn route_reader(self) -> Option<RouteReader> {
         match self.info().role {
             Role::Route { read, .. } => Some(read),
-            Role::Backend | Role::Setting => None,
-        }
-    }
-
-    /// Returns the parser of all fields, if the kind is a route.
-    pub fn settings_reader(self) -> Option<SettingsReader> {
-        match self.info().role {
-            Role::Route { read_all, .. } => Some(read_all),
             Role::Backend | Role::Setting => None,
         }
     }

@@ -13,7 +13,7 @@ use crate::schema::cursor::{self, Cursor};
 use crate::schema::document::Document;
 use crate::schema::report::{FieldError, Parsed, Report};
 use crate::schema::{Field, Reach, Type};
-use crate::spec::{RouteMatch, RouteSettings, RouteSpec, Rule, RuleOptions};
+use crate::spec::{RouteMatch, RouteSpec, Rule, RuleLimits, Timeouts};
 
 const LISTENERS: Column = Column::new("LISTENERS", |spec| or_dash(names(&spec["listeners"], "")));
 
@@ -27,7 +27,7 @@ pub(super) static TCP_KIND: KindInfo = KindInfo {
     if_deleted: None,
     is_delegable: true,
     columns: &[LISTENERS, route::TARGETS],
-    validate: |spec| parse_stream_route(Kind::TCP_ROUTE, &spec.into()).map(|it| it.warnings),
+    validate: |spec| parse_stream_route(Kind::TcpRoute, &spec.into()).map(|it| it.warnings),
     role: Role::Setting,
     declaration: Declaration::new(|| spec(Vec::new()).without(|name| name == "hostnames")),
 };
@@ -43,9 +43,7 @@ pub(super) static TLS_KIND: KindInfo = KindInfo {
     if_deleted: None,
     is_delegable: true,
     columns: &[route::HOSTNAMES, LISTENERS, route::TARGETS],
-    validate: |spec: &Value| {
-        parse_stream_route(Kind::TLS_ROUTE, &spec.into()).map(|it| it.warnings)
-    },
+    validate: |spec: &Value| parse_stream_route(Kind::TlsRoute, &spec.into()).map(|it| it.warnings),
     role: Role::Setting,
     declaration: Declaration::new(|| spec(Vec::new())),
 };
@@ -60,9 +58,7 @@ pub(super) static UDP_KIND: KindInfo = KindInfo {
     if_deleted: None,
     is_delegable: true,
     columns: &[LISTENERS, route::TARGETS],
-    validate: |spec| {
-        parse_stream_route(Kind::UDP_ROUTE, &spec.into()).map(|parsed| parsed.warnings)
-    },
+    validate: |spec| parse_stream_route(Kind::UdpRoute, &spec.into()).map(|parsed| parsed.warnings),
     role: Role::Setting,
     declaration: Declaration::new(|| spec(flow_fields()).without(|name| name == "hostnames")),
 };
@@ -137,24 +133,14 @@ pub fn parse_stream_route(
     document: &Document<'_>,
 ) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
     cursor::parse(kind.info().spec(), document, |cursor, report| {
-        Some(settings(kind, cursor, report)?.spec)
-    })
-}
-
-/// Works like [`parse_stream_route`], but returns all fields.
-pub fn parse_stream_settings(
-    kind: Kind,
-    document: &Document<'_>,
-) -> Result<Parsed<RouteSettings>, Vec<FieldError>> {
-    cursor::parse(kind.info().spec(), document, |cursor, report| {
         settings(kind, cursor, report)
     })
 }
 
-fn settings(kind: Kind, cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSettings> {
+fn settings(kind: Kind, cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSpec> {
     let (protocol, problem) = match kind {
-        Kind::TCP_ROUTE => ("TCP", "a TCP connection has no hostname; use a TLSRoute"),
-        Kind::UDP_ROUTE => ("UDP", "a datagram has no hostname; remove the field"),
+        Kind::TcpRoute => ("TCP", "a TCP connection has no hostname; use a TLSRoute"),
+        Kind::UdpRoute => ("UDP", "a datagram has no hostname; remove the field"),
         _ => return parse::spec_of(cursor, rule, report),
     };
     if let Some(field) = cursor.peek("hostnames") {
@@ -171,7 +157,7 @@ fn settings(kind: Kind, cursor: &Cursor<'_>, report: &mut Report) -> Option<Rout
     }
     parse::spec_of(
         cursor,
-        if kind == Kind::UDP_ROUTE {
+        if kind == Kind::UdpRoute {
             flow_rule
         } else {
             rule
@@ -186,12 +172,17 @@ fn flow_rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -
     let object = cursor.object(&mut Report::default())?;
     let idle_timeout = object.duration("idleTimeout", report);
     let responses = object.optional("responses", |field| field.integer(report))?;
-    seen.keep(RuleOptions {
-        idle_timeout,
-        responses,
-        ..RuleOptions::default()
-    });
-    rule
+    Some(Rule {
+        timeouts: Some(Box::new(Timeouts {
+            idle: idle_timeout,
+            ..Timeouts::default()
+        })),
+        limits: Some(Box::new(RuleLimits {
+            responses,
+            ..RuleLimits::default()
+        })),
+        ..rule?
+    })
 }
 
 fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Option<Rule> {

@@ -8,7 +8,7 @@ use crate::limits::NAMESPACE_LEVEL;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
-use crate::spec::{AllowedHosts, HostAddresses, parse_policy_settings};
+use crate::spec::{AllowedHosts, HostAddresses, parse_policy};
 use crate::{Kind, Name, ResourceKey};
 
 const HOST: &str = "Host/";
@@ -193,14 +193,13 @@ impl Rights {
         }
         spec["authentication"]["allowedHosts"] = json!(self.hosts.entries());
         // Admission reports the errors of an invalid spec. Nodes check each URL again.
-        let Ok(Ok(parsed)) = validated(key.kind, spec.clone()).map(|it| parse_policy_settings(&it))
-        else {
+        let Ok(Ok(parsed)) = validated(key.kind, spec.clone()).map(|it| parse_policy(&it)) else {
             return Ok(());
         };
-        let (policy, options) = &parsed.spec;
+        let policy = &parsed.spec;
         let issuers = policy.authentication.iter().flat_map(|it| &it.jwt);
-        let issuers = issuers.chain(options.login.iter().map(|it| &it.tokens));
-        let of_provider = options
+        let issuers = issuers.chain(policy.login.iter().map(|it| &it.tokens));
+        let of_provider = policy
             .tokens
             .introspection
             .iter()

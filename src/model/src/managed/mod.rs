@@ -9,7 +9,6 @@ mod rules;
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
-use std::time::UNIX_EPOCH;
 
 use memchr::memmem::Finder;
 use serde::de::IgnoredAny;

@@ -82,7 +82,7 @@ fn described(mut schema: Value, description: &str) -> Value {
 fn schema(ty: &Type, usage: Use) -> Value {
     match ty {
         Type::Bool => json!({"type": "boolean"}),
-        _ if ty.is_count() => json!({"type": "integer", "minimum": 0}),
+        Type::Count => json!({"type": "integer", "minimum": 0}),
         Type::Integer(range) => {
             json!({"type": "integer", "minimum": range.start(), "maximum": range.end()})
         }

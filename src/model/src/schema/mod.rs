@@ -42,6 +42,8 @@ pub enum Type {
     Bool,
     /// A whole number in this range.
     Integer(RangeInclusive<u32>),
+    /// A whole number from 0 that may exceed 32 bits.
+    Count,
     /// A duration in this range, such as `1m30s`.
     Duration(RangeInclusive<Duration>),
     /// A number of bytes, such as `512` or `64KiB`.
@@ -173,16 +175,6 @@ pub enum Protection {
 }
 
 impl Type {
-    /// A whole number from 0 that may exceed 32 bits. It is no variant, because this type is released.
-    pub(super) const COUNT: Type = Type::Integer(Type::UNBOUNDED);
-    /// The range that marks [`Type::COUNT`]. No field has it as its real range.
-    const UNBOUNDED: RangeInclusive<u32> = 0..=u32::MAX - 1;
-
-    /// Returns true for a whole number without an upper bound.
-    pub fn is_count(&self) -> bool {
-        matches!(self, Type::Integer(range) if *range == Type::UNBOUNDED)
-    }
-
     /// Returns the type of objects with these fields.
     pub(super) fn object(fields: impl IntoIterator<Item = Field>) -> Type {
         Type::Object(Shape {
@@ -330,7 +322,7 @@ impl fmt::Display for Type {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Type::Bool => f.write_str("boolean"),
-            _ if self.is_count() => f.write_str("integer"),
+            Type::Count => f.write_str("integer"),
             Type::Integer(range) => write!(f, "integer, {} to {}", range.start(), range.end()),
             Type::Duration(range) if *range.end() == Duration::MAX => f.write_str("duration"),
             Type::Duration(range) => {

@@ -22,15 +22,6 @@ pub struct Parsed<T> {
     pub warnings: Vec<String>,
 }
 
-impl<T> Parsed<T> {
-    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Parsed<U> {
-        Parsed {
-            spec: convert(self.spec),
-            warnings: self.warnings,
-        }
-    }
-}
-
 /// The maximum number of errors in one response. Without a limit, a 1 MiB document could produce
 /// thousands of errors.
 pub(crate) const ERRORS_MAX: usize = 64;

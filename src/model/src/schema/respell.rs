@@ -54,8 +54,10 @@ fn converted(ty: &Type, value: &Value) -> Option<Value> {
             "false" | "no" | "off" => Some(false.into()),
             _ => None,
         },
-        (Type::Integer(_), Value::String(text)) => integer(text.trim()).map(Value::from),
-        (Type::Integer(_) | Type::Status, Value::Number(number)) => {
+        (Type::Integer(_) | Type::Count, Value::String(text)) => {
+            integer(text.trim()).map(Value::from)
+        }
+        (Type::Integer(_) | Type::Count | Type::Status, Value::Number(number)) => {
             integer(number.to_string().strip_suffix(".0")?).map(Value::from)
         }
         (Type::Duration(_), Value::String(text)) if parse_duration(text).is_err() => duration(text),

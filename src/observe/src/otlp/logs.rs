@@ -11,19 +11,19 @@ use serde_json::Value as Json;
 use super::Trace;
 use super::export::Record;
 use super::values::{any, attribute, nanos};
-use crate::{AccessEntry, LogLine};
+use crate::AccessEntry;
 
 /// A queued line.
 #[derive(Debug)]
 pub(super) struct Logged {
-    pub(super) line: LogLine<AccessEntry>,
+    pub(super) line: AccessEntry,
     pub(super) trace: Option<Trace>,
     pub(super) time: SystemTime,
 }
 
 pub(super) fn encode(Logged { line, trace, time }: Logged) -> Vec<Record> {
-    let entry = &line.entry;
-    let (severity, severity_text) = match line.options.counted_status.unwrap_or(entry.status) {
+    let entry = &line;
+    let (severity, severity_text) = match entry.counted_status.unwrap_or(entry.status) {
         500.. => (SeverityNumber::Error, "ERROR"),
         400.. => (SeverityNumber::Warn, "WARN"),
         0 if entry.error.is_some() => (SeverityNumber::Warn, "WARN"),

@@ -44,9 +44,9 @@ use self::export::{Exporter, Link};
 pub use self::settings::{
     ExportKeys, ExportSettings, OtlpProtocol, Propagator, Propagators, Sampler, Signal, TlsFiles,
 };
-pub use self::spans::{Call, Step, StepKind, Timeline};
+pub use self::spans::{Call, Step, StepKind};
 pub use self::variables::Variables;
-use crate::access_log::{AccessEntry, LogLine};
+use crate::access_log::AccessEntry;
 use crate::metrics::{Counter, Metrics};
 
 /// The maximum number of queued requests, for each signal.
@@ -127,6 +127,14 @@ pub struct Span {
     pub pattern: Option<String>,
     /// The access log entry of the request.
     pub entry: AccessEntry,
+    /// The parts of the request, each of which becomes a span below the request's.
+    pub steps: Vec<Step>,
+    /// Whether the request is a gRPC call.
+    pub is_grpc: bool,
+    /// The size of the request's body, if it has one.
+    pub request_bytes: Option<u64>,
+    /// The seconds for which the client has left the response unread.
+    pub reading_seconds: f64,
 }
 
 /// A handle that accepts spans from any thread. Clones share one export task, which sends the
@@ -136,7 +144,7 @@ pub struct Traces(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    spans: Option<Queue<(Span, Timeline)>>,
+    spans: Option<Queue<Span>>,
     logs: Option<Queue<logs::Logged>>,
     sampler: Sampler,
     propagators: Propagators,
@@ -251,7 +259,7 @@ impl Traces {
                     let (queue, receiver) = Queue::new(&exporter);
                     shared.spans = Some(queue);
                     let methods = settings.known_methods.clone();
-                    let encode = move |(span, timeline)| spans::encode(span, timeline, &methods);
+                    let encode = move |span| spans::encode(span, &methods);
                     exporter.drain(receiver, encode).boxed()
                 }
                 Signal::Logs => {
@@ -284,16 +292,11 @@ impl Traces {
     }
 
     /// Queues a span, or counts it as dropped if the queue is full.
-    pub fn record(&self, span: Span) {
-        self.record_with(span, Timeline::default());
-    }
-
-    /// Works like [`Traces::record`], with the request's steps and later fields.
-    pub fn record_with(&self, mut span: Span, timeline: Timeline) {
+    pub fn record(&self, mut span: Span) {
         if let Some(queue) = &self.0.spans {
             shorten(&mut span.entry);
-            let records = 1 + timeline.steps.len();
-            queue.push((span, timeline), records);
+            let records = 1 + span.steps.len();
+            queue.push(span, records);
         }
     }
 
@@ -303,10 +306,10 @@ impl Traces {
     }
 
     /// Queues a copy of an access log's line, if those are exported.
-    pub(crate) fn log(&self, line: &LogLine<AccessEntry>, trace: Option<Trace>) {
+    pub(crate) fn log(&self, line: &AccessEntry, trace: Option<Trace>) {
         if let Some(queue) = &self.0.logs {
             let mut line = line.clone();
-            shorten(&mut line.entry);
+            shorten(&mut line);
             let time = time::wall();
             queue.push(logs::Logged { line, trace, time }, 1);
         }

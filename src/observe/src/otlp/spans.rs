@@ -12,24 +12,7 @@ use opentelemetry_proto::tonic::trace::v1::{self as otlp, SpanFlags, Status};
 use super::export::Record;
 use super::values::{any, attribute, nanos, number, seconds, text};
 use super::{Span, Trace};
-use crate::{AccessEntry, AccessOptions, RecordedHeaders};
-
-/// The facts about a request that the released [`Span`] lacks.
-#[derive(Debug, Default)]
-pub struct Timeline {
-    /// The parts of the request, each of which becomes a span below the request's.
-    pub steps: Vec<Step>,
-    /// The later fields of its entry.
-    pub options: AccessOptions,
-    /// The headers that its policies record.
-    pub headers: RecordedHeaders,
-    /// Whether it is a gRPC call.
-    pub is_grpc: bool,
-    /// The size of its body, if it has one.
-    pub request_bytes: Option<u64>,
-    /// The seconds for which its client has left the response unread.
-    pub reading_seconds: f64,
-}
+use crate::AccessEntry;
 
 /// A part of a request.
 #[derive(Debug)]
@@ -83,12 +66,12 @@ struct Request<'a> {
 }
 
 /// Returns the request's span, followed by those of its steps.
-pub(super) fn encode(span: Span, mut timeline: Timeline, known_methods: &[String]) -> Vec<Record> {
+pub(super) fn encode(mut span: Span, known_methods: &[String]) -> Vec<Record> {
     let end = nanos(span.ended);
     let entry = &span.entry;
     // Clients choose the path, so only a served method names a span.
-    let is_served = !entry.route.is_empty() && timeline.options.grpc_status != Some(12);
-    let rpc_path = (timeline.is_grpc && is_served).then(|| entry.path.clone());
+    let is_served = !entry.route.is_empty() && entry.grpc_status != Some(12);
+    let rpc_path = (span.is_grpc && is_served).then(|| entry.path.clone());
     let request = Request {
         trace: span.trace,
         known_methods,
@@ -98,8 +81,8 @@ pub(super) fn encode(span: Span, mut timeline: Timeline, known_methods: &[String
         start: end.saturating_sub((entry.duration * 1e9) as u64),
         end,
     };
-    let steps = std::mem::take(&mut timeline.steps);
-    let mut records = vec![Record::of(&request.server_span(span, timeline))];
+    let steps = std::mem::take(&mut span.steps);
+    let mut records = vec![Record::of(&request.server_span(span))];
     let mut attempts = 0;
     records.extend(
         steps
@@ -152,7 +135,9 @@ impl Request<'_> {
         }
     }
 
-    fn server_span(&self, request: Span, timeline: Timeline) -> otlp::Span {
+    fn server_span(&self, mut request: Span) -> otlp::Span {
+        let mut details = Vec::new();
+        add_details(&mut details, &mut request);
         let Span { trace, entry, .. } = request;
         let mut span = self.span(trace.span_id, trace.parent);
         span.set_kind(SpanKind::Server);
@@ -163,7 +148,7 @@ impl Request<'_> {
         span.attributes.reserve(24);
         self.name(&mut span, &request.method, request.pattern.as_deref());
         self.describe_rpc(&mut span);
-        if let Some(error) = failure(&entry, &timeline.options) {
+        if let Some(error) = failure(&entry) {
             let message = entry.error_detail.clone().unwrap_or_else(|| error.clone());
             fail(&mut span, error, message);
         }
@@ -187,7 +172,7 @@ impl Request<'_> {
         span.attributes
             .extend(request.pattern.map(|pattern| text("http.route", pattern)));
         add_entry(&mut span.attributes, entry);
-        add_timeline(&mut span.attributes, timeline);
+        span.attributes.extend(details);
         span
     }
 
@@ -268,14 +253,14 @@ fn grpc_name(status: u8) -> String {
 
 /// Returns the type of a failed request's error. Under the conventions for servers, a client's error
 /// is no failure.
-fn failure(entry: &AccessEntry, options: &AccessOptions) -> Option<String> {
+fn failure(entry: &AccessEntry) -> Option<String> {
     let of_grpc = || {
-        options
+        entry
             .grpc_status
             .filter(|status| *status > 0)
             .map(grpc_name)
     };
-    match options.counted_status.unwrap_or(entry.status) {
+    match entry.counted_status.unwrap_or(entry.status) {
         status @ 500.. => Some(
             entry
                 .error
@@ -283,8 +268,7 @@ fn failure(entry: &AccessEntry, options: &AccessOptions) -> Option<String> {
                 .or_else(of_grpc)
                 .unwrap_or(status.to_string()),
         ),
-        // The released `record` has no outcome, and marks a broken response with its error.
-        ..400 if options.result.is_none() => entry.error.clone(),
+
         _ => None,
     }
 }
@@ -324,14 +308,15 @@ fn add_entry(all: &mut Vec<KeyValue>, entry: AccessEntry) {
     all.extend(captures.map(|(name, value)| text(format!("raftgate.capture.{name}"), value)));
 }
 
-fn add_timeline(all: &mut Vec<KeyValue>, timeline: Timeline) {
-    let options = timeline.options;
+/// Adds the outcome, the sizes and the recorded headers, which it takes from the entry.
+fn add_details(all: &mut Vec<KeyValue>, request: &mut Span) {
+    let entry = &mut request.entry;
     let texts = [
-        ("raftgate.result", options.result),
-        ("raftgate.side", options.side),
-        ("raftgate.cache", options.cache),
-        ("raftgate.cache_detail", options.cache_detail),
-        ("rpc.system", timeline.is_grpc.then_some("grpc")),
+        ("raftgate.result", entry.result),
+        ("raftgate.side", entry.side),
+        ("raftgate.cache", entry.cache),
+        ("raftgate.cache_detail", entry.cache_detail),
+        ("rpc.system", request.is_grpc.then_some("grpc")),
     ];
     all.extend(
         texts
@@ -339,35 +324,33 @@ fn add_timeline(all: &mut Vec<KeyValue>, timeline: Timeline) {
             .filter_map(|(name, value)| Some(text(name, value?))),
     );
     all.extend(
-        options
+        entry
             .trial
             .map(|trial| text("raftgate.trial", trial.to_string())),
     );
     all.extend(
-        options
+        entry
             .grpc_status
             .map(|status| number("rpc.grpc.status_code", status)),
     );
     all.extend(
-        options
+        entry
             .wait_duration
             .map(|time| seconds("raftgate.wait_duration", time)),
     );
     all.extend(
-        timeline
+        request
             .request_bytes
             .map(|bytes| number("http.request.body.size", bytes)),
     );
-    if timeline.reading_seconds >= 0.001 {
+    if request.reading_seconds >= 0.001 {
         all.push(seconds(
             "raftgate.reading_duration",
-            timeline.reading_seconds,
+            request.reading_seconds,
         ));
     }
-    let RecordedHeaders {
-        request_headers,
-        response_headers,
-    } = timeline.headers;
+    let request_headers = std::mem::take(&mut entry.request_headers);
+    let response_headers = std::mem::take(&mut entry.response_headers);
     for (message, headers) in [("request", request_headers), ("response", response_headers)] {
         all.extend(headers.into_iter().map(|(name, value)| {
             let values = vec![any(Value::StringValue(value))];

@@ -41,11 +41,7 @@ impl<'a> Routed<'a> {
             .request
             .max(timeouts.backend_request)
             .filter(|longest| *longest > of_listener);
-        if let Some(timeout) = rule
-            .options()
-            .and_then(|options| options.idle_timeout)
-            .or(longest)
-        {
+        if let Some(timeout) = timeouts.idle.or(longest) {
             self.connection.set_idle_timeout(timeout);
         }
     }
@@ -62,7 +58,7 @@ impl Exchange<'_> {
     ) -> Result<(), Early> {
         let matched = routed.matched;
         let rule = &matched.rule.rule;
-        if rule.timeouts.is_some() || matched.rule.options().is_some() {
+        if rule.timeouts.is_some() {
             routed.set_idle_timeout();
         }
         let unusable = || matched.snapshot.service(decision.obstacle()?.service()?);
@@ -195,10 +191,7 @@ fn changes_offer(Routed { matched, .. }: Routed<'_>, decision: &Decision<'_>) ->
         .target
         .iter()
         .flat_map(|target| target.reference.filters.iter());
-    let modifiers = decision
-        .policies
-        .iter()
-        .filter_map(|policy| matched.snapshot.modifiers_of(policy));
+    let modifiers = decision.policies.iter().filter_map(|policy| policy.spec());
     let of_policies = modifiers.flat_map(|modifiers| modifiers.filters.iter());
     matched
         .rule

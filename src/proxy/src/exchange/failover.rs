@@ -57,7 +57,7 @@ impl Spare {
     /// Copies the request if its service has a fallback.
     pub(super) fn keep(decision: &Decision<'_>, request: &mut Incoming) -> Option<Box<Spare>> {
         decision.failover()?;
-        let bytes_max = decision.target?.options?.kept_bytes_max;
+        let bytes_max = decision.target?.service.spec.kept_bytes_max;
         let spare = Spare::of(request, bytes_max);
         request.body = as_received(spare.body.again()?);
         Some(Box::new(spare))
@@ -108,7 +108,6 @@ pub(super) fn shaping<'d>(decision: &'d Decision<'_>) -> Cow<'d, [AttachedPolicy
 /// Removes the client's values of the headers that a failed service's policies replace or remove,
 /// and returns their names.
 pub(super) fn remove_owned(
-    table: &Snapshot,
     chain: &[AttachedPolicy],
     shaping: &[AttachedPolicy],
     head: &mut request::Parts,
@@ -122,7 +121,7 @@ pub(super) fn remove_owned(
         .iter()
         .filter(|attached| shaping.iter().all(|own| own.name != attached.name));
     for filter in failed
-        .filter_map(|attached| table.modifiers_of(attached))
+        .filter_map(|attached| attached.spec())
         .flat_map(|options| &options.filters)
     {
         if let Filter::RequestHeaderModifier(modifier) = filter {

@@ -49,7 +49,7 @@ impl WebCall {
         request: &mut Incoming,
     ) -> Option<WebCall> {
         let is_wanted = match decision.target.filter(|_| !matched.rule.is_grpc()) {
-            Some(target) => target.options?.translates_grpc_web,
+            Some(target) => target.service.spec.translates_grpc_web,
             None => matched.snapshot.translates_grpc_web(&matched.rule),
         };
         if !is_wanted {

@@ -280,10 +280,7 @@ impl Exchange<'_> {
             if !backend.is_plain() || backend.service.awaits_registry {
                 Box::pin(self.complete_backend(routed, &request, backend)).await;
             }
-            let buffering = backend
-                .options
-                .map(|options| options.buffering)
-                .unwrap_or_default();
+            let buffering = backend.service.spec.buffering;
             self.record.buffers_response = buffering.responses;
             let reply = if buffering.requests {
                 self.buffer_and_fetch((routed, &decision), backend, request, spare.as_deref_mut())
@@ -418,9 +415,10 @@ impl<'c> Exchange<'c> {
         request: &mut Incoming,
         decision: &Decision<'_>,
     ) -> Option<Box<Spare>> {
-        let is_plain = decision
-            .target
-            .is_some_and(|target| target.options.is_none());
+        let is_plain = decision.target.is_some_and(|target| {
+            let spec = &target.service.spec;
+            spec.failover.is_none() && !spec.translates_grpc_web
+        });
         if is_plain && !routed.matched.rule.is_grpc() {
             return None;
         }

@@ -62,7 +62,7 @@ fn has_waiting_service(worker: &Worker, Matched { snapshot, rule, .. }: &Matched
         .iter()
         .filter_map(|backend| snapshot.service(&backend.name));
     let mut services = backends.flat_map(|first| snapshot.with_fallbacks(first));
-    services.any(|service| worker.wait_limit(snapshot, service).is_some())
+    services.any(|service| worker.wait_limit(service).is_some())
 }
 
 impl ExchangeRecord {

@@ -64,7 +64,6 @@ mod tests {
             set: vec![parameter("s"), parameter("missing")],
             add: vec![parameter("a")],
             remove: vec!["r r".to_owned()],
-            mirrors_before: 0,
         };
         let value_of = |it: &Parameter| (it.name != "missing").then(|| b"x&y=+".to_vec());
         for (query, expected) in [

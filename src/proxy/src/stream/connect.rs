@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use raftgate_model::Name;
-use raftgate_model::spec::{StreamMode, Variable};
+use raftgate_model::spec::{Protocol, StreamMode, Variable};
 use raftgate_table::policy;
 use raftgate_table::{Matched, Service, Snapshot};
 use raftgate_upstream::balance::{choose, stable_hash};
@@ -74,16 +74,14 @@ pub(super) async fn admit_client(
         service = await_first_report(worker, &service, None).await;
     }
     let foreign = table.foreign_team(&matched.rule.route, &service.id.name);
-    let (is_tcp, is_udp) = table
-        .service_options(&service.id.name)
-        .map_or((false, false), |own| (own.is_tcp, own.is_udp));
-    if is_udp != (client.mode == StreamMode::Udp) {
+    let protocol = service.spec.protocol;
+    if (protocol == Protocol::Udp) != (client.mode == StreamMode::Udp) {
         return Err(Ending::NoBackend(
             "a UDPRoute needs a service with `protocol: udp`, which no other route can use"
                 .to_owned(),
         ));
     }
-    if foreign.is_some() && !is_tcp {
+    if foreign.is_some() && !protocol.is_stream() {
         // The team could forge the headers that an HTTP backend trusts.
         return Err(Ending::NoBackend(
             "a team can use a shared service only if it has `protocol: tcp`".to_owned(),
@@ -119,7 +117,7 @@ pub(super) async fn connect(
     let opened = loop {
         let opened = open(worker, &table, &service, &client, record, &counted).await;
         if !matches!(opened, Err(Ending::NoBackend(_) | Ending::ConnectFailed(_)))
-            || worker.wait_limit(&table, &service).is_none()
+            || worker.wait_limit(&service).is_none()
         {
             break opened;
         }
@@ -134,7 +132,7 @@ pub(super) async fn connect(
         if worker.wait_for_endpoint(waiter, &mut turn).await.is_err() {
             break opened;
         }
-        service = worker.version_for_retry(&service, &table, false);
+        service = worker.version_for_retry(&service, false);
     };
     counted.with(|entry| entry.note_response(Kind::Connection));
     if let Some(admission) = admission
@@ -144,13 +142,14 @@ pub(super) async fn connect(
         note_outcome(admission, &service, opened.is_err());
     }
     let (stream, endpoint, in_flight) = opened?;
-    let options = table.service_options(&service.id.name);
+
     record.add_bytes(client.early.len(), 0);
     Ok(Backend {
         stream,
-        watched: options
-            .filter(|it| it.closes_when_down)
-            .map(|_| (service.id.name.clone(), endpoint)),
+        watched: service
+            .spec
+            .closes_when_down
+            .then(|| (service.id.name.clone(), endpoint)),
         _counted: counted,
         _in_flight: in_flight,
         _admission: admission.map(Box::new),
@@ -203,9 +202,7 @@ async fn open(
     counted: &Use,
 ) -> Result<(Switched, u64, Option<InFlight>), Ending> {
     let upstreams = &worker.upstreams;
-    let version = table
-        .service_options(&service.id.name)
-        .and_then(|it| it.proxy_protocol);
+    let version = service.spec.proxy_protocol;
     let mut first = version.map_or(Vec::new(), |it| proxy_header(it, Some(client.ends)));
     first.extend(&client.early);
     let mut tried = Vec::new();

@@ -193,9 +193,7 @@ async fn until_down(worker: &Worker, watched: Option<(Name, u64)>) {
             return true;
         };
         let certificate = table.client_certificate(service).ok().flatten();
-        table
-            .service_options(&name)
-            .is_some_and(|it| it.closes_when_down)
+        service.spec.closes_when_down
             && worker
                 .upstreams
                 .pinned(service, certificate, endpoint)

@@ -5,8 +5,6 @@
 //! verified, but its owner may have chosen the names, so all characters that could terminate a
 //! value are escaped.
 
-use std::fmt::Write as _;
-
 use http::HeaderValue;
 use raftgate_model::header_value;
 use raftgate_table::policy::ClientCertificate;

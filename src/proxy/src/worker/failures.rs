@@ -6,9 +6,8 @@ use std::net::IpAddr;
 use raftgate_base::time;
 use raftgate_model::Timestamp;
 use raftgate_model::spec::Logged;
-use raftgate_observe::LogLine;
 use raftgate_observe::kept::{Fault, KeptRequest};
-use raftgate_observe::{AccessOptions, RequestOutcome, Tailed};
+use raftgate_observe::{RequestOutcome, Tailed};
 
 use super::Worker;
 use crate::listener::Listener;
@@ -28,31 +27,30 @@ impl Worker {
     /// malformed request has an `outcome`. `logged` is the selection of the connection's policies.
     pub(crate) fn write_entry(
         &self,
-        tailed: Tailed,
+        mut tailed: Tailed,
         outcome: Option<RequestOutcome>,
         has_failed: bool,
         logged: Option<Logged>,
     ) {
+        if let Some(outcome) = outcome {
+            tailed.entry.set_outcome(outcome);
+        }
         let record = KeptRequest {
             outcome,
             scheme: tailed.scheme.unwrap_or_default(),
             listener: tailed.listener.as_deref().unwrap_or_default(),
             ..KeptRequest::of_connection(&tailed.entry, Timestamp::of(time::wall()))
         };
-        let options = AccessOptions::default();
-        let options = outcome.map_or(options, |outcome| {
-            options.with_outcome(outcome, tailed.entry.status)
-        });
+
         let (completed, requester) = record.filtered();
         for tail in self.metrics.tails.reserve_for(&completed, &requester) {
-            tail.push_with(tailed.clone(), options);
+            tail.push(tailed.clone());
         }
         if has_failed {
             self.keep(record);
         }
         if logged.is_none_or(|logged| logged.includes(has_failed, || self.random())) {
-            let line = LogLine::new(tailed.entry, options);
-            self.recorders.sinks.borrow().log(line, None);
+            self.recorders.sinks.borrow().log(tailed.entry, None);
         }
     }
 

@@ -244,17 +244,12 @@ impl Worker {
     /// Returns the version of a service from whose endpoints a further attempt chooses. That is the current one,
     /// unless it has no endpoints or needs another request than `table` has prepared. A request that
     /// [is barred](uses::Entry::is_barred) never returns to its own endpoints.
-    pub(crate) fn version_for_retry(
-        &self,
-        own: &Arc<Service>,
-        table: &Snapshot,
-        is_barred: bool,
-    ) -> Arc<Service> {
+    pub(crate) fn version_for_retry(&self, own: &Arc<Service>, is_barred: bool) -> Arc<Service> {
         let current = self.live.load();
         let has_endpoints =
             |newer: &&Arc<Service>| newer.endpoints().iter().any(|endpoint| endpoint.weight > 0);
         match current
-            .successor_of(own, table)
+            .successor_of(own)
             .filter(|newer| is_barred || has_endpoints(newer))
         {
             Some(newer) => Arc::clone(newer),

@@ -129,7 +129,7 @@ impl Entry {
         let (Some(table), Some(rule)) = (&self.table, &self.rule) else {
             return false;
         };
-        if self.place.is_none() && KnownBug::drain_skips_guards() {
+        if self.place.is_none() && KnownBug::DrainSkipsGuards.is_on() {
             return false;
         }
         let sent = table.may_send(rule, service);
@@ -143,7 +143,7 @@ impl Entry {
         // Nor must an upload that will find another one.
         let finds_another = |own: &Arc<Service>| {
             let newer = live
-                .successor_of(own, table)
+                .successor_of(own)
                 .filter(|_| own.id.name.as_str() == service);
             newer.is_some_and(|newer| newer.endpoints().iter().any(|endpoint| endpoint.weight > 0))
         };

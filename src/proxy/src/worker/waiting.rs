@@ -172,12 +172,9 @@ impl Drop for Seat<'_> {
 
 impl Worker {
     /// Returns the time for which a request may wait for an endpoint of `service`, if it may wait at all.
-    pub(crate) fn wait_limit(&self, table: &Snapshot, service: &Service) -> Option<Duration> {
+    pub(crate) fn wait_limit(&self, service: &Service) -> Option<Duration> {
         let name = &service.id.name;
-        let own = table
-            .service_options(name)
-            .and_then(|options| options.wait_for_endpoint);
-        own.max(
+        service.spec.wait_for_endpoint.max(
             self.upstreams
                 .has_marks_on(name.as_str())
                 .then_some(MARK_WAIT),
@@ -221,10 +218,7 @@ impl Worker {
         });
         let name = &service.id.name;
         // The mark may have ended since the caller's decision, and the next tick then releases the request.
-        let end = turn.since
-            + self
-                .wait_limit(&matched.snapshot, service)
-                .unwrap_or(MARK_WAIT);
+        let end = turn.since + self.wait_limit(service).unwrap_or(MARK_WAIT);
         let end = waiter.deadline.map_or(end, |deadline| deadline.min(end));
         let mut groups = vec![
             Group::Node,
@@ -306,7 +300,7 @@ impl Worker {
     pub(crate) fn is_blocked(&self, table: &Snapshot, id: &ServiceId, hurries: bool) -> bool {
         table.service(&id.name).is_some_and(|service| {
             service.id == *id
-                && self.wait_limit(table, service).is_some()
+                && self.wait_limit(service).is_some()
                 && !self.upstreams.has_usable(table, service, hurries)
                 && !self.upstreams.has_usable_fallback(table, service)
         })

@@ -97,7 +97,7 @@ impl Proxy {
             .map(|_| mpsc::unbounded_channel())
             .unzip();
         let workers: Arc<[_]> = workers.into();
-        let clients = Arc::new(TlsClients::following(Arc::clone(&options.live)));
+        let clients = Arc::new(TlsClients::new());
         let monitor = EndpointMonitor::start(
             Arc::clone(&options.live),
             Arc::clone(&options.endpoints),

@@ -168,7 +168,7 @@ fn own_troubles(shared: &Shared) -> Vec<Trouble> {
     let reception = shared
         .reception
         .reception_trouble(core)
-        .filter(|_| !KnownBug::reception_unnoticed());
+        .filter(|_| !KnownBug::ReceptionUnnoticed.is_on());
     let troubles = [
         old_disk,
         other_cluster,

@@ -1,19 +1,14 @@
 //! Tests the warnings about a script's names.
 
 use raftgate_model::Name;
-use raftgate_model::spec::parse_policy_settings;
+use raftgate_model::spec::parse_policy;
 use serde_json::json;
 
 use crate::api::METHODS;
 
 fn warnings(source: &str) -> String {
     let policy = json!({"script": {"source": source}});
-    let script = parse_policy_settings(&policy)
-        .unwrap()
-        .spec
-        .1
-        .script
-        .unwrap();
+    let script = parse_policy(&policy).unwrap().spec.script.unwrap();
     let checked = crate::check(&Name::new("p").unwrap(), &script).unwrap();
     Vec::from_iter(checked.warnings.iter().map(ToString::to_string)).join("\n")
 }

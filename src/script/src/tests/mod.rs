@@ -5,7 +5,7 @@ mod lint;
 mod steps;
 
 use raftgate_model::Name;
-use raftgate_model::spec::parse_policy_settings;
+use raftgate_model::spec::parse_policy;
 use serde_json::{Value, json};
 
 /// Returns the failure of the script with one example, or an empty string.
@@ -15,10 +15,8 @@ fn run(source: &str, example: &str) -> String {
         "source": source, "maxBody": 64, "services": ["tenants"], "examples": [example],
         "config": {"sizes": [1, 2]}, "secrets": {"key": "hunter2"},
     });
-    let (_, modifiers) = parse_policy_settings(&json!({"script": script}))
-        .unwrap()
-        .spec;
-    match crate::check(&Name::new("p").unwrap(), &modifiers.script.unwrap()) {
+    let spec = parse_policy(&json!({"script": script})).unwrap().spec;
+    match crate::check(&Name::new("p").unwrap(), &spec.script.unwrap()) {
         Ok(mut checked) => checked.examples.remove(0).err().unwrap_or_default(),
         Err(failure) => failure.to_string(),
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response};
 use raftgate_model::Name;
-use raftgate_model::spec::parse_policy_settings;
+use raftgate_model::spec::parse_policy;
 use serde_json::{Value, json};
 
 use crate::engines::Engines;
@@ -22,13 +22,13 @@ fn job(statements: &str) -> Box<Job> {
 
 fn job_of(script: &Value) -> Box<Job> {
     let policy = json!({"script": script});
-    let (_, modifiers) = parse_policy_settings(&policy).unwrap().spec;
+    let spec = parse_policy(&policy).unwrap().spec;
     let headers = HeaderMap::from_iter([(http::header::ACCEPT, "*/*".parse().unwrap())]);
     let request = rehearsed_request(Method::GET, "/".parse().unwrap(), headers);
     let facts = Arc::new(Facts::of(&request));
     Job::new(
         Name::new("p").unwrap(),
-        modifiers.script.unwrap(),
+        spec.script.unwrap(),
         facts,
         request,
     )

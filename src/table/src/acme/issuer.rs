@@ -1,6 +1,6 @@
 //! A compiled `ACMEIssuer`.
 
-use raftgate_model::acme::{DnsSettings, IssuerSettings, KeyType, Pause, PointsTo, unissuable};
+use raftgate_model::acme::{Pause, unissuable};
 use raftgate_model::spec::AcmeIssuerSpec;
 use raftgate_model::{Digest, Name, Revision};
 
@@ -13,38 +13,26 @@ pub struct Issuer {
     pub revision: Revision,
     /// The parsed spec.
     pub spec: AcmeIssuerSpec,
-    /// The type of new keys.
-    pub key_type: KeyType,
-    /// The name of the issuer that steps in for this one.
-    pub fallback: Option<Name>,
-    /// The settings for DNS-01.
-    pub dns: Option<DnsSettings>,
-    /// The place to which the new hosts of routes must lead.
-    pub points_to: Option<PointsTo>,
+
     /// The ID of the account, which all issuers with the same CA and binding share.
     pub account_id: String,
 }
 
 impl Issuer {
-    pub(crate) fn new(name: Name, revision: Revision, settings: IssuerSettings) -> Issuer {
-        let spec = settings.spec;
+    pub(crate) fn new(name: Name, revision: Revision, spec: AcmeIssuerSpec) -> Issuer {
         let key_id = spec.binding.as_ref().map_or("", |binding| &binding.key_id);
         Issuer {
             name,
             revision,
             account_id: Digest::of_parts([spec.server.as_bytes(), key_id.as_bytes()]).to_string(),
             spec,
-            key_type: settings.key_type,
-            fallback: settings.fallback,
-            dns: settings.dns,
-            points_to: settings.points_to,
         }
     }
 
     /// Returns the reason why an order for `hosts` must fail, if that is known.
     pub(crate) fn obstacle(&self, hosts: &[impl AsRef<str>]) -> Option<String> {
         let mut hosts = hosts.iter().map(AsRef::as_ref);
-        let lacks_dns = self.dns.is_none() && hosts.clone().any(|host| host.starts_with('*'));
+        let lacks_dns = self.spec.dns.is_none() && hosts.clone().any(|host| host.starts_with('*'));
         hosts
             .find_map(|host| unissuable(&self.spec.server, host))
             .or_else(|| {

@@ -116,7 +116,7 @@ impl Acme {
     }
 
     fn fallback_of(&self, issuer: &Issuer) -> Option<&Arc<Issuer>> {
-        let fallback = self.issuers.get(issuer.fallback.as_ref()?)?;
+        let fallback = self.issuers.get(issuer.spec.fallback.as_ref()?)?;
         (fallback.spec.server != issuer.spec.server).then_some(fallback)
     }
 

@@ -137,7 +137,8 @@ impl Snapshot {
         let served = self.certificate_of_at(wanted, now);
         let is_new = served.is_none() && schedule.validity.is_none();
         let has_order = status.get(&Order::key(id)).is_some();
-        let needs_dns = is_new && !has_order && issuer.points_to.is_some() && wanted.is_of_route();
+        let needs_dns =
+            is_new && !has_order && issuer.spec.points_to.is_some() && wanted.is_of_route();
         let check = needs_dns.then(|| DnsCheck::read(status, id)).flatten();
         Standing {
             schedule,

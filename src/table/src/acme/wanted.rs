@@ -71,7 +71,10 @@ impl Snapshot {
     /// cannot. Returns `None` if the issuer has no `fallback`.
     pub fn fallback_source(&self, wanted: &Wanted) -> Option<Result<Source, String>> {
         let issuer = self.acme.issuers.get(&wanted.issuer_name)?;
-        let exists = self.acme.issuers.contains_key(issuer.fallback.as_ref()?);
+        let exists = self
+            .acme
+            .issuers
+            .contains_key(issuer.spec.fallback.as_ref()?);
         Some(match self.acme.fallback_of(issuer) {
             Some(fallback) => source(fallback, &wanted.hosts),
             None if exists => {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use http::HeaderName;
 use imbl::{OrdMap, OrdSet};
 use raftgate_model::spec::{
-    Filter, KeySource, Place, PolicyOptions, PolicyRef, PolicySpec, QuotaSettings, Script, Sections,
+    Filter, KeySource, Place, PolicyRef, PolicySpec, QuotaSettings, Script,
 };
 use raftgate_model::{Name, Revision};
 
@@ -90,8 +90,8 @@ pub(super) struct Policies {
     pub(crate) of_listeners: OrdMap<Name, Arc<Policy>>,
     /// The policies that have identity headers.
     identifying: OrdMap<Name, Arc<Policy>>,
-    /// The header modifiers of the policies that have any.
-    pub(super) modifiers: OrdMap<Name, Arc<PolicyOptions>>,
+    /// The policies that have a script, `telemetry` or `allowedHosts`, which must be found without a visit to all.
+    pub(super) listed: OrdMap<Name, Arc<Policy>>,
     /// The policies that have `appliesTo`.
     pub(super) placed: OrdSet<Name>,
     /// The policies that have a login.
@@ -114,41 +114,37 @@ impl Policies {
         self.identifying.ptr_eq(&other.identifying) && self.templates.ptr_eq(&other.templates)
     }
 
-    pub(super) fn insert(&mut self, policy: Arc<Policy>, modifiers: Option<Arc<PolicyOptions>>) {
+    pub(super) fn insert(&mut self, policy: Arc<Policy>) {
         self.remove(&policy.name);
-        let credentials = telemetry::unusual_credentials(&policy.spec, modifiers.as_deref());
+        let credentials = telemetry::unusual_credentials(&policy.spec);
         if !credentials.is_empty() {
             self.unusual_credentials
                 .insert(policy.name.clone(), credentials);
         }
-        if let Some(modifiers) = modifiers {
-            let mut headers =
-                Vec::from_iter(modifiers.filters.iter().flat_map(identity_headers).cloned());
-            if let Some(login) = &modifiers.login {
-                self.logins.insert(policy.name.clone());
-                headers.extend(
-                    login
-                        .tokens
-                        .claim_headers
-                        .iter()
-                        .map(|(name, _)| name.clone()),
-                );
-            }
-            self.templates
-                .extend((!headers.is_empty()).then(|| (policy.name.clone(), headers)));
-            self.placed
-                .extend(modifiers.place.as_ref().map(|_| policy.name.clone()));
-            self.quotas.extend(
-                modifiers
-                    .quota
-                    .clone()
-                    .map(|quota| (policy.name.clone(), quota)),
+        let spec = &policy.spec;
+        let mut headers = Vec::from_iter(spec.filters.iter().flat_map(identity_headers).cloned());
+        if let Some(login) = &spec.login {
+            self.logins.insert(policy.name.clone());
+            headers.extend(
+                login
+                    .tokens
+                    .claim_headers
+                    .iter()
+                    .map(|(name, _)| name.clone()),
             );
-            self.limiting += usize::from(modifiers.body_bytes_max.is_some());
-            if let Some(prefix) = &modifiers.namespace {
-                self.namespaces.add_policy(prefix, &policy.name);
-            }
-            self.modifiers.insert(policy.name.clone(), modifiers);
+        }
+        self.templates
+            .extend((!headers.is_empty()).then(|| (policy.name.clone(), headers)));
+        self.placed
+            .extend(spec.place.as_ref().map(|_| policy.name.clone()));
+        self.quotas
+            .extend(spec.quota.clone().map(|quota| (policy.name.clone(), quota)));
+        self.limiting += usize::from(spec.body_bytes_max.is_some());
+        if let Some(prefix) = &spec.namespace {
+            self.namespaces.add_policy(prefix, &policy.name);
+        }
+        if spec.script.is_some() || spec.telemetry.is_some() || spec.allowed_hosts.is_some() {
+            self.listed.insert(policy.name.clone(), Arc::clone(&policy));
         }
         self.authenticating += usize::from(policy.spec.authentication.is_some());
         if !policy.spec.listeners.is_empty() {
@@ -169,11 +165,10 @@ impl Policies {
         self.authenticating -= usize::from(policy.spec.authentication.is_some());
         self.of_listeners.remove(name);
         self.identifying.remove(name);
-        if let Some(modifiers) = self.modifiers.remove(name) {
-            self.limiting -= usize::from(modifiers.body_bytes_max.is_some());
-            if let Some(prefix) = &modifiers.namespace {
-                self.namespaces.remove_policy(prefix);
-            }
+        self.listed.remove(name);
+        self.limiting -= usize::from(policy.spec.body_bytes_max.is_some());
+        if let Some(prefix) = &policy.spec.namespace {
+            self.namespaces.remove_policy(prefix);
         }
         self.templates.remove(name);
         self.unusual_credentials.remove(name);
@@ -185,19 +180,7 @@ impl Policies {
     pub(super) fn guard_listeners(&self) -> bool {
         self.of_listeners
             .values()
-            .any(|policy| self.guards_listeners(policy))
-    }
-
-    /// Returns true if the policy has a guard and attaches itself to listeners.
-    pub(super) fn guards_listeners(&self, policy: &Policy) -> bool {
-        !policy.spec.listeners.is_empty() && self.sections(policy).has_guard()
-    }
-
-    pub(super) fn sections<'p>(&'p self, policy: &'p Policy) -> Sections<'p> {
-        Sections {
-            spec: &policy.spec,
-            options: self.modifiers.get(&policy.name).map(Arc::as_ref),
-        }
+            .any(|policy| policy.spec.has_guard())
     }
 
     pub(super) fn get(&self, name: &Name) -> Option<&Arc<Policy>> {
@@ -215,9 +198,9 @@ impl Snapshot {
         self.policies.get(name)
     }
 
-    /// Returns all sections of a policy.
-    pub fn sections(&self, name: &Name) -> Option<Sections<'_>> {
-        Some(self.policies.sections(self.policy(name)?))
+    /// Returns the spec of a policy.
+    pub fn policy_spec(&self, name: &Name) -> Option<&PolicySpec> {
+        Some(&self.policy(name)?.spec)
     }
 
     /// Returns the rules of all HTTP routes, including the generated ones.
@@ -248,32 +231,16 @@ impl Snapshot {
             .map(|method| &method.keys)
     }
 
-    /// Returns the header modifiers of a policy, if it applies and has any.
-    pub fn modifiers_of(&self, attached: &AttachedPolicy) -> Option<&Arc<PolicyOptions>> {
-        attached
-            .spec()
-            .and(self.policies.modifiers.get(&attached.name))
-    }
-
     /// Returns the lowest limit that the policies of `chain` have for a request's body.
     #[inline]
     pub fn body_limit(&self, chain: &[AttachedPolicy]) -> Option<u64> {
-        let limits = chain
-            .iter()
-            .filter_map(|it| self.modifiers_of(it)?.body_bytes_max);
+        let limits = chain.iter().filter_map(|it| it.spec()?.body_bytes_max);
         (self.policies.limiting > 0).then(|| limits.min())?
-    }
-
-    /// Returns the script of a policy, if the policy applies.
-    pub(crate) fn script_of(&self, attached: &AttachedPolicy) -> Option<&Arc<Script>> {
-        self.modifiers_of(attached)?.script.as_ref()
     }
 
     /// Returns true if a policy has a script, whether or not it is enabled.
     pub fn has_script(&self, policy: &Name) -> bool {
-        self.policies
-            .modifiers
-            .get(policy)
+        self.policy_spec(policy)
             .is_some_and(|it| it.script.is_some())
     }
 
@@ -282,10 +249,10 @@ impl Snapshot {
     pub fn scripts<'c>(
         &self,
         chain: &'c [AttachedPolicy],
-    ) -> Vec<(&'c AttachedPolicy, &Arc<Script>)> {
+    ) -> Vec<(&'c AttachedPolicy, &'c Arc<Script>)> {
         let scripts = chain
             .iter()
-            .filter_map(|it| Some((it, self.script_of(it)?)));
+            .filter_map(|it| Some((it, it.spec().and_then(|spec| spec.script.as_ref())?)));
         let mut scripts = Vec::from_iter(scripts);
         scripts.sort_by_key(|(attached, _)| match attached.from {
             Attachment::Listener => 0,
@@ -298,26 +265,18 @@ impl Snapshot {
 
     /// Returns true if the policy applies and has a guard, or is missing and so fails closed.
     pub(super) fn can_refuse(&self, attached: &AttachedPolicy) -> bool {
-        attached.is_missing() || self.sections_of(attached).is_some_and(Sections::has_guard)
-    }
-
-    /// Returns the sections of a policy, if it applies.
-    pub(super) fn sections_of<'p>(&'p self, attached: &'p AttachedPolicy) -> Option<Sections<'p>> {
-        attached.spec()?;
-        Some(self.policies.sections(attached.policy.as_ref()?))
+        attached.is_missing() || attached.spec().is_some_and(PolicySpec::has_guard)
     }
 
     /// Returns the field `apiKey.headers` of a policy.
     pub fn key_headers(&self, policy: &Name) -> &[HeaderName] {
-        self.policies
-            .modifiers
-            .get(policy)
-            .map_or(&[], |options| &options.key_headers)
+        self.policy_spec(policy)
+            .map_or(&[], |spec| &spec.key_headers)
     }
 
     /// Returns the field `appliesTo` of a policy.
     pub fn place_of(&self, policy: &Name) -> Option<&Place> {
-        self.policies.modifiers.get(policy)?.place.as_ref()
+        self.policy_spec(policy)?.place.as_ref()
     }
 
     /// Returns false if the table has no policy, and no rule names one.
@@ -360,7 +319,7 @@ impl Snapshot {
         let is_own_guard = |policy: &Arc<Policy>| {
             policy.spec.enabled
                 && policy.spec.listeners.iter().any(|name| name == listener)
-                && self.policies.guards_listeners(policy)
+                && policy.spec.has_guard()
         };
         self.bound_to(listener).next().is_some()
             || self.listener_policies(listener).any(is_own_guard)

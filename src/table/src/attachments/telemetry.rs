@@ -2,22 +2,19 @@
 
 use http::HeaderName;
 use raftgate_model::Name;
-use raftgate_model::spec::{PolicyOptions, PolicySpec, Telemetry};
+use raftgate_model::spec::{PolicySpec, Telemetry};
 
 use super::{AttachedPolicy, Attachment};
 use crate::Snapshot;
 
 /// Returns the headers from which a policy reads credentials, if their names do not show that.
-pub(super) fn unusual_credentials(
-    spec: &PolicySpec,
-    options: Option<&PolicyOptions>,
-) -> Vec<HeaderName> {
+pub(super) fn unusual_credentials(spec: &PolicySpec) -> Vec<HeaderName> {
     let of_methods = spec.authentication.iter().flat_map(|methods| {
         let of_tokens = methods.jwt.iter().map(|method| &method.header);
         of_tokens.chain(methods.api_key.iter().map(|method| &method.header))
     });
-    let further = options.into_iter().flat_map(|options| &options.key_headers);
-    let names = of_methods.chain(further);
+
+    let names = of_methods.chain(&spec.key_headers);
     names
         .filter(|name| !Telemetry::suggests_credential(name))
         .cloned()
@@ -46,7 +43,7 @@ impl Snapshot {
     /// Returns the telemetry of a request that has these policies on this listener.
     pub fn telemetry(&self, chain: &[AttachedPolicy], listener: &str) -> Telemetry {
         combined(chain.iter().filter_map(|attached| {
-            let section = self.modifiers_of(attached)?.telemetry.as_ref()?;
+            let section = attached.spec()?.telemetry.as_ref()?;
             // A team may also attach the listener's policy to its own rule, behind a quieter one.
             let is_of_listener = attached.from == Attachment::Listener
                 || attached.spec()?.holds_for_listener(listener);
@@ -61,9 +58,8 @@ impl Snapshot {
             policies
                 .filter(|policy| policy.spec.enabled)
                 .filter_map(|policy| {
-                    let options = self.policies.modifiers.get(&policy.name)?;
-                    let section = options.telemetry.as_ref()?;
-                    let mut places = options.place.iter();
+                    let section = policy.spec.telemetry.as_ref()?;
+                    let mut places = policy.spec.place.iter();
                     places
                         .all(|place| place.has_host(host) && place.has_path(path))
                         .then_some((section, true))
@@ -73,14 +69,14 @@ impl Snapshot {
 
     /// Returns true if a policy has the section `telemetry`.
     pub fn has_telemetry(&self, policy: &Name) -> bool {
-        let options = self.policies.modifiers.get(policy);
-        options.is_some_and(|options| options.telemetry.is_some())
+        self.policy_spec(policy)
+            .is_some_and(|spec| spec.telemetry.is_some())
     }
 
     /// Returns each policy's name with its `telemetry` section.
     pub fn telemetry_sections(&self) -> impl Iterator<Item = (&Name, &Telemetry)> {
-        let all = self.policies.modifiers.iter();
-        all.filter_map(|(name, options)| Some((name, options.telemetry.as_ref()?)))
+        let all = self.policies.listed.iter();
+        all.filter_map(|(name, policy)| Some((name, policy.spec.telemetry.as_ref()?)))
     }
 
     /// Returns true if a policy reads a credential from this header, whose name does not show that. A team's

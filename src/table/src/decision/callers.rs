@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use http::{Method, StatusCode};
 use itertools::iproduct;
 use raftgate_model::Name;
-use raftgate_model::spec::{AccessRule, ClaimRule, Guard, JwtMethod, Login, Networks, Sections};
+use raftgate_model::spec::{AccessRule, ClaimRule, Guard, JwtMethod, Login, Networks, PolicySpec};
 
 use crate::policy::STRANGER;
 use crate::{AttachedPolicy, Snapshot};
@@ -28,7 +28,7 @@ pub(crate) struct Gate<'a> {
 
 /// A caller that `guard` of the `former` policy refuses.
 struct Caller<'a> {
-    former: Sections<'a>,
+    former: &'a PolicySpec,
     guard: Guard,
     address: IpAddr,
     method: &'a Method,
@@ -38,10 +38,10 @@ struct Caller<'a> {
 }
 
 impl<'a> Gate<'a> {
-    fn applying(self) -> impl Iterator<Item = (&'a Name, Sections<'a>)> {
+    fn applying(self) -> impl Iterator<Item = (&'a Name, &'a PolicySpec)> {
         self.policies
             .iter()
-            .filter_map(|attached| Some((&attached.name, self.table.sections_of(attached)?)))
+            .filter_map(|attached| Some((&attached.name, attached.spec()?)))
     }
 
     /// Returns the policies that `after` has lost, either as a guard or as a limit.
@@ -57,8 +57,8 @@ impl<'a> Gate<'a> {
                 *heir == name || self.applying().all(|(own, _)| own != *heir)
             })
         };
-        let limits = self.applying().filter(|(name, sections)| {
-            sections.protects(Guard::RateLimit)
+        let limits = self.applying().filter(|(name, spec)| {
+            spec.protects(Guard::RateLimit)
                 && !heirs(name).any(|(_, heir)| heir.protects(Guard::RateLimit))
         });
         // A missing policy may have been any guard.
@@ -77,16 +77,15 @@ impl<'a> Gate<'a> {
 
     /// Returns true if an added policy identifies callers who were only anonymous, and not refused as such.
     fn gains_callers(self, after: Gate<'_>, method: &Method) -> bool {
-        let identifies =
-            |(_, sections): &(&Name, Sections<'_>)| sections.spec.authentication.is_some();
-        let is_new = |(_, added): (&Name, Sections<'_>)| {
+        let identifies = |(_, spec): &(&Name, &PolicySpec)| spec.authentication.is_some();
+        let is_new = |(_, added): (&Name, &PolicySpec)| {
             self.applying().filter(identifies).all(|(_, former)| {
                 !stops(former, Guard::Authentication, STRANGER, method)
                     && has_other_credential(added, former)
             })
         };
         let is_added =
-            |(name, _): &(&Name, Sections<'_>)| self.applying().all(|(own, _)| own != *name);
+            |(name, _): &(&Name, &PolicySpec)| self.applying().all(|(own, _)| own != *name);
         after
             .applying()
             .filter(identifies)
@@ -103,10 +102,10 @@ impl<'a> Gate<'a> {
         spend: &dyn Fn() -> bool,
     ) -> Vec<&'a Name> {
         let has_new_callers = self.gains_callers(after, method);
-        let is_opened = |name: &Name, former: Sections<'_>, guard| {
+        let is_opened = |name: &Name, former: &PolicySpec, guard| {
             let is_maintenance = former.status(guard) == Some(StatusCode::SERVICE_UNAVAILABLE);
             // A further entry is the purpose of a policy's edit, unless it admits strangers.
-            let is_kept = |(heir_name, heir): (&Name, Sections<'_>)| {
+            let is_kept = |(heir_name, heir): (&Name, &PolicySpec)| {
                 if heir_name != name {
                     return heir.has_same(former, guard) && namespace(heir) == namespace(former);
                 }
@@ -125,7 +124,7 @@ impl<'a> Gate<'a> {
             }
             let lists = after
                 .applying()
-                .flat_map(|(_, sections)| address_lists(sections))
+                .flat_map(|(_, spec)| address_lists(spec))
                 .chain(address_lists(former));
             let addresses = STRANGERS
                 .into_iter()
@@ -142,9 +141,7 @@ impl<'a> Gate<'a> {
                         table: self.table,
                         is_new: has_new_callers,
                     };
-                    after
-                        .applying()
-                        .all(|(_, sections)| caller.passes(sections))
+                    after.applying().all(|(_, spec)| caller.passes(spec))
                 })
         };
         let opened = self.applying().filter(|(name, former)| {
@@ -156,15 +153,15 @@ impl<'a> Gate<'a> {
     }
 }
 
-fn namespace(sections: Sections<'_>) -> Option<&str> {
-    sections.options?.namespace.as_deref()
+fn namespace(spec: &PolicySpec) -> Option<&str> {
+    spec.namespace.as_deref()
 }
 
-fn provider(sections: Sections<'_>) -> Option<String> {
-    sections.tokens().introspection.as_ref()?.endpoint.url()
+fn provider(spec: &PolicySpec) -> Option<String> {
+    spec.tokens.introspection.as_ref()?.endpoint.url()
 }
 
-fn address_lists(Sections { spec, .. }: Sections<'_>) -> impl Iterator<Item = &Networks> {
+fn address_lists(spec: &PolicySpec) -> impl Iterator<Item = &Networks> {
     let own = spec
         .addresses
         .iter()
@@ -181,21 +178,15 @@ fn address_lists(Sections { spec, .. }: Sections<'_>) -> impl Iterator<Item = &N
     )
 }
 
-fn access_rules<'p>(
-    sections: Sections<'p>,
-    method: &Method,
-) -> impl Iterator<Item = &'p AccessRule> {
-    sections
-        .spec
-        .access
+fn access_rules<'p>(spec: &'p PolicySpec, method: &Method) -> impl Iterator<Item = &'p AccessRule> {
+    spec.access
         .iter()
         .flatten()
         .filter(move |rule| rule.methods.is_empty() || rule.methods.contains(method))
 }
 
 /// Returns true if a guard stops a request without a credential.
-fn stops(sections: Sections<'_>, guard: Guard, address: IpAddr, method: &Method) -> bool {
-    let spec = sections.spec;
+fn stops(spec: &PolicySpec, guard: Guard, address: IpAddr, method: &Method) -> bool {
     match guard {
         Guard::Addresses => spec
             .addresses
@@ -210,9 +201,9 @@ fn stops(sections: Sections<'_>, guard: Guard, address: IpAddr, method: &Method)
             !methods.anonymous && !methods.exempt_addresses.contains(address)
         }),
         Guard::Access => {
-            spec.access.is_some() && access_rules(sections, method).all(AccessRule::needs_caller)
+            spec.access.is_some() && access_rules(spec, method).all(AccessRule::needs_caller)
         }
-        Guard::ExternalAuth | Guard::Script => sections.protects(guard),
+        Guard::ExternalAuth | Guard::Script => spec.protects(guard),
     }
 }
 
@@ -227,9 +218,8 @@ fn entries<T>(list: &[T]) -> impl Iterator<Item = Option<&T>> + Clone {
 }
 
 /// Returns true if a policy accepts a credential that the `former` one does not.
-fn has_other_credential(sections: Sections<'_>, former: Sections<'_>) -> bool {
-    let (Some(new), Some(old)) = (&sections.spec.authentication, &former.spec.authentication)
-    else {
+fn has_other_credential(spec: &PolicySpec, former: &PolicySpec) -> bool {
+    let (Some(new), Some(old)) = (&spec.authentication, &former.authentication) else {
         return true;
     };
     let accepts = |old: &JwtMethod, new: &JwtMethod| {
@@ -246,33 +236,32 @@ fn has_other_credential(sections: Sections<'_>, former: Sections<'_>) -> bool {
                 .keys()
                 .all(|tenant| old.tenants.contains_key(tenant))
     };
-    let has_other_consumers = namespace(sections) != namespace(former);
+    let has_other_consumers = namespace(spec) != namespace(former);
     (new.api_key.is_some() && (old.api_key.is_none() || has_other_consumers))
         || (new.basic.is_some() && (old.basic.is_none() || has_other_consumers))
-        || (sections.tokens().consumers.is_some()
-            && (former.tokens().consumers.is_none() || has_other_consumers))
-        || provider(sections).is_some_and(|own| Some(own) != provider(former))
+        || (spec.tokens.consumers.is_some()
+            && (former.tokens.consumers.is_none() || has_other_consumers))
+        || provider(spec).is_some_and(|own| Some(own) != provider(former))
         || (new.certificate && !old.certificate)
         || new
             .jwt
             .iter()
             .any(|new| !old.jwt.iter().any(|old| accepts(old, new)))
-        || sections
-            .login()
-            .is_some_and(|new| !former.login().is_some_and(|old| admits(old, new)))
+        || spec
+            .login
+            .as_deref()
+            .is_some_and(|new| !former.login.as_deref().is_some_and(|old| admits(old, new)))
 }
 
 impl Caller<'_> {
-    fn passes(&self, sections: Sections<'_>) -> bool {
+    fn passes(&self, spec: &PolicySpec) -> bool {
         let mut stopping = Guard::ALL
             .into_iter()
-            .filter(|guard| stops(sections, *guard, self.address, self.method));
+            .filter(|guard| stops(spec, *guard, self.address, self.method));
         stopping.all(|guard| match guard {
             Guard::Addresses | Guard::Respond => false,
-            Guard::Authentication if guard == self.guard => {
-                has_other_credential(sections, self.former)
-            }
-            Guard::Access => access_rules(sections, self.method)
+            Guard::Authentication if guard == self.guard => has_other_credential(spec, self.former),
+            Guard::Access => access_rules(spec, self.method)
                 .any(|rule| guard != self.guard || self.is_new || self.has_other_identity(rule)),
             _ => true,
         })

@@ -20,9 +20,7 @@ fn climbs(path: &str) -> bool {
 
 impl Matched {
     pub(super) fn has_literal_path(&self) -> bool {
-        self.rule
-            .options()
-            .is_some_and(|options| options.has_literal_path)
+        self.rule.rule.has_literal_path()
     }
 
     /// Returns true if the path as sent, and each of its readings, has this rule and these policies.
@@ -41,16 +39,15 @@ impl Matched {
         }
         // These would decide on another path than the backend gets.
         let reads_path = |policy: &AttachedPolicy| {
-            self.snapshot.script_of(policy).is_some()
+            policy
+                .spec()
+                .and_then(|spec| spec.script.as_ref())
+                .is_some()
                 || policy
                     .spec()
                     .is_some_and(|spec| spec.external_auth.is_some())
         };
-        let has_files = |target: Target<'_>| {
-            target
-                .options
-                .is_some_and(|options| options.files.is_some())
-        };
+        let has_files = |target: Target<'_>| target.service.spec.files.is_some();
         if decision.policies.iter().any(reads_path) || decision.target.is_some_and(has_files) {
             return false;
         }

@@ -33,9 +33,7 @@ use itertools::Itertools as _;
 use raftgate_model::Name;
 use raftgate_model::accept::prefers_html;
 use raftgate_model::path::{check_slashes, has_dot_segment};
-use raftgate_model::spec::{
-    BackendRef, Failover, Files, Filter, PathModifier, RequestRedirect, ServiceOptions,
-};
+use raftgate_model::spec::{BackendRef, Failover, Files, Filter, PathModifier, RequestRedirect};
 
 pub(crate) use self::callers::Gate;
 pub(crate) use self::detours::{CALL_TYPE, Detached, spellings};
@@ -103,8 +101,7 @@ pub struct Target<'t> {
     pub reference: &'t BackendRef,
     /// The service.
     pub service: &'t Arc<Service>,
-    /// The service's later settings.
-    pub options: Option<&'t ServiceOptions>,
+
     /// The client certificate for the service's endpoints.
     pub certificate: Option<&'t Arc<Certificate>>,
     /// The number of services that have passed the request on.
@@ -149,17 +146,18 @@ impl<'t> Decision<'t> {
     #[inline]
     pub fn failover(&self) -> Option<&'t Failover> {
         self.target?
-            .options?
+            .service
+            .spec
             .failover
-            .as_ref()
+            .as_deref()
             .filter(|_| matches!(self.ending, Ending::Endpoints))
     }
 
     /// Returns the target's files, if a missing one leads to another service and another decision.
     #[inline]
     pub fn files_with_fallback(&self) -> Option<&'t Files> {
-        let options = self.target?.options?;
-        options.fallback_service().and(options.files.as_ref())
+        let spec = &self.target?.service.spec;
+        spec.fallback_service().and(spec.files.as_deref())
     }
 }
 
@@ -264,7 +262,7 @@ impl Matched {
         }
         let passed = self.services_to(target).into_iter().take(target.passed);
         passed
-            .filter_map(|service| self.snapshot.prefix_of_fallback(service))
+            .filter_map(|service| service.spec.fallback_with_prefix())
             .collect()
     }
 
@@ -303,10 +301,7 @@ impl Matched {
         if facts.has_checked_slash && self.leads_elsewhere(request) {
             return Err(Obstacle::EscapedSlash(self.foreign_reading(request)));
         }
-        let preserves_path = self
-            .rule
-            .options()
-            .is_some_and(|options| options.preserves_path && !options.has_literal_path);
+        let preserves_path = self.rule.rule.preserves_path() && !self.has_literal_path();
         if preserves_path && has_dot_segment(facts.sent_path.unwrap_or(request.path)) {
             return Err(Obstacle::PreservedDots);
         }
@@ -346,7 +341,7 @@ impl Matched {
         let references = &self.rule.rule.backend_refs;
         let Some(reference) = facts.backend.and_then(|index| references.get(index)) else {
             return Err(match &references[..] {
-                _ if self.rule.is_not_found() => Obstacle::NotFound,
+                _ if self.rule.rule.is_not_found() => Obstacle::NotFound,
                 [] => Obstacle::Unservable(&self.rule.route, "the rule has no backends"),
                 _ => Obstacle::Unservable(&self.rule.route, "no backend has a weight"),
             });
@@ -364,24 +359,22 @@ impl Matched {
             let certificate = table
                 .client_certificate(service)
                 .map_err(|missing| Obstacle::MissingCertificate(name, missing))?;
-            let options = table.service_options(name).map(Arc::as_ref);
-            if options.is_some_and(|options| options.is_tcp && !facts.is_connection) {
+            let spec = &service.spec;
+            if spec.protocol.is_stream() && !facts.is_connection {
                 return Err(Obstacle::OnlyConnections(name));
             }
-            match options.and_then(ServiceOptions::fallback_service) {
+            match spec.fallback_service() {
                 Some(next)
                     if passed < facts.passed
-                        || (!reads(request.method)
-                            && options.is_some_and(|options| options.files.is_some())) =>
+                        || (!reads(request.method) && spec.files.is_some()) =>
                 {
                     name = next;
-                    has_failed_over |= options.is_some_and(|options| options.failover.is_some());
+                    has_failed_over |= spec.failover.is_some();
                 }
                 _ => {
                     return Ok(Target {
                         reference,
                         service,
-                        options,
                         certificate,
                         passed,
                         has_failed_over,
@@ -404,7 +397,7 @@ impl Matched {
         if has_filters && let Some(ending) = self.ending_of_filters(target, request) {
             return ending;
         }
-        let Some(files) = target.options.and_then(|options| options.files.as_ref()) else {
+        let Some(files) = target.service.spec.files.as_deref() else {
             return Ending::Endpoints;
         };
         if !reads(request.method) {
@@ -499,9 +492,8 @@ impl<'t> Choice<'t> {
 impl Target<'_> {
     /// Returns true if `Host` is the endpoint's address, whatever the filters say.
     pub fn fixes_host(&self) -> bool {
-        self.options.is_some_and(|options| {
-            options.credentials.is_some() || (options.sends_endpoint_host && self.has_failed_over)
-        })
+        let spec = &self.service.spec;
+        spec.credentials.is_some() || (spec.sends_endpoint_host && self.has_failed_over)
     }
 }
 

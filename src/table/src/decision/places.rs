@@ -99,7 +99,7 @@ impl Matched {
     }
 
     fn has_path_in(&self, place: &Place, path: &str, target: Option<&Target<'_>>) -> bool {
-        let files = target.and_then(|target| target.options?.files.as_ref());
+        let files = target.and_then(|target| target.service.spec.files.as_deref());
         let has_file = |path: &str| {
             let aliases = files
                 .filter(|_| !place.excepts(path))
@@ -146,8 +146,7 @@ impl Matched {
                 && has_raw_path(place, path)
         };
         outside.chain(omitted).any(|policy| {
-            table.place_of(&policy.name).is_some_and(covers)
-                && table.policies.sections(policy).has_guard()
+            table.place_of(&policy.name).is_some_and(covers) && policy.spec.has_guard()
         })
     }
 }

@@ -15,16 +15,18 @@ fn has_name(policies: &[AttachedPolicy], name: &Name) -> bool {
 
 impl Snapshot {
     pub(crate) fn protects(&self, attached: &AttachedPolicy, guard: Guard) -> bool {
-        self.sections_of(attached)
+        attached
+            .spec()
             .is_some_and(|sections| sections.protects(guard))
     }
 
     /// Returns true if the requests for two services can reach the same files or endpoints.
     pub(crate) fn is_same_backend(&self, one: &Service, other: &Service) -> bool {
-        let directory = |service: &Service| {
-            let files = self.service_options(&service.id.name)?.files.as_ref()?;
+        fn directory(service: &Service) -> Option<(&Name, &String)> {
+            let files = service.spec.files.as_ref()?;
             Some((&files.root, &files.path))
-        };
+        }
+
         // One Kubernetes Service may offer its methods on a port for each protocol.
         let parts = if one.spec.protocol == other.spec.protocol {
             2

@@ -211,6 +211,6 @@ impl Snapshot {
             updated_at: Timestamp(0),
             spec: Bytes::new(),
         };
-        Arc::new(compile_route(&resource, spec.into()))
+        Arc::new(compile_route(&resource, spec))
     }
 }

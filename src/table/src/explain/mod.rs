@@ -237,11 +237,7 @@ fn report_other_path(candidate: &Candidate, path: &str) -> CandidateReport {
 
 fn report(candidate: &Candidate, passed_over: Option<PassedOver>) -> CandidateReport {
     let rule = &candidate.rule;
-    let written_index = rule.options().and_then(|options| {
-        options
-            .written_indexes
-            .get(usize::from(candidate.match_index))
-    });
+    let written_index = rule.rule.written_index(candidate.match_index);
     CandidateReport {
         kind: rule.kind().as_str(),
         route: rule.route.as_str().to_owned(),
@@ -251,7 +247,7 @@ fn report(candidate: &Candidate, passed_over: Option<PassedOver>) -> CandidateRe
             .name
             .as_deref()
             .map(|name| name.as_str().to_owned()),
-        match_index: usize::from(*written_index.unwrap_or(&candidate.match_index)),
+        match_index: usize::from(written_index),
         host: candidate.host().to_owned(),
         path: path_text(candidate),
         unservable: rule.unservable().map(str::to_owned),

@@ -402,10 +402,7 @@ impl<'t> Comparison<'t> {
     }
 
     fn guards_alike(&self, before: &AttachedPolicy, after: &AttachedPolicy) -> bool {
-        let both = self
-            .old
-            .sections_of(before)
-            .zip(self.new.sections_of(after));
+        let both = before.spec().zip(after.spec());
         both.is_some_and(|(old, new)| old.guards_like(new))
     }
 }

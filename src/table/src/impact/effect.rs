@@ -78,7 +78,7 @@ impl Effect {
     pub fn cause(&self) -> Option<(Kind, &str)> {
         match self {
             Effect::NoRoute { .. } | Effect::NoCertificate => None,
-            Effect::NoListener(name) => Some((Kind::LISTENER, name)),
+            Effect::NoListener(name) => Some((Kind::Listener, name)),
             Effect::NoEndpoints(name) => Some((Kind::Service, name)),
             Effect::Fails(kind, name) => Some((*kind, name)),
             Effect::Refused(name, _)

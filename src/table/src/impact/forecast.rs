@@ -225,12 +225,10 @@ impl<'t> Forecaster<'t> {
             .into_iter()
             .flat_map(|guard| chain.iter().map(move |attached| (guard, attached)));
         steps.find_map(|(guard, attached)| {
-            let sections = self.table.sections_of(attached)?;
-            let status = sections.status(guard)?;
+            let spec = attached.spec()?;
+            let status = spec.status(guard)?;
             let name = || attached.name.to_string();
-            if is_connection
-                && (guard == Guard::Script || section_for_requests(sections.spec).is_some())
-            {
+            if is_connection && (guard == Guard::Script || section_for_requests(spec).is_some()) {
                 return Some(Effect::Refused(name(), 403));
             }
             let effect = if status.is_success() && !is_connection {
@@ -238,7 +236,7 @@ impl<'t> Forecaster<'t> {
             } else {
                 Effect::Refused
             };
-            (!self.may_pass(shape, chain, &attached.name, sections.spec, guard))
+            (!self.may_pass(shape, chain, &attached.name, spec, guard))
                 .then(|| effect(name(), status.as_u16()))
         })
     }

@@ -226,10 +226,9 @@ fn services_of(matched: &Matched) -> Vec<&Service> {
 
 /// Returns the settings of the rule's services that serve files.
 fn files_of(matched: &Matched) -> impl Iterator<Item = &Files> {
-    services_of(matched).into_iter().filter_map(|service| {
-        let options = matched.snapshot.service_options(&service.id.name)?;
-        options.files.as_ref()
-    })
+    services_of(matched)
+        .into_iter()
+        .filter_map(|service| service.spec.files.as_deref())
 }
 
 /// Tests the conditions on headers and the query. The error describes a value that was not kept.

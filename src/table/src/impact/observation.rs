@@ -191,7 +191,7 @@ impl Observation {
         let key = |kind, name: &Name| ResourceKey::new(kind, name.clone());
         let name = Name::in_effect(&cohort.listener).ok();
         let listener = name.as_ref().and_then(|name| table.listeners.get(name));
-        let mut uses = Vec::from_iter(name.map(|name| key(Kind::LISTENER, &name)));
+        let mut uses = Vec::from_iter(name.map(|name| key(Kind::Listener, &name)));
         if cohort.is_unrouted() {
             let names = listener.map_or(&[][..], |listener| &listener.spec.role.certificates);
             let certificate = table.certificate_among(

@@ -56,9 +56,9 @@ impl Transport {
     /// Returns the kind of the routes for whole connections, or `None` for a request.
     pub fn stream_kind(self) -> Option<Kind> {
         match self {
-            Transport::Tcp => Some(Kind::TCP_ROUTE),
-            Transport::Tls => Some(Kind::TLS_ROUTE),
-            Transport::Udp => Some(Kind::UDP_ROUTE),
+            Transport::Tcp => Some(Kind::TcpRoute),
+            Transport::Tls => Some(Kind::TlsRoute),
+            Transport::Udp => Some(Kind::UdpRoute),
             _ => None,
         }
     }

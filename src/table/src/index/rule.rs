@@ -1,14 +1,14 @@
 //! Compiled rules, routes and services, and the precedence of candidates.
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::BTreeMap;
+
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
 use itertools::Itertools as _;
 use raftgate_model::refusal::precedes_all;
-use raftgate_model::spec::{Endpoint, PathMatchType, RouteMatch, Rule, RuleOptions, ServiceSpec};
+use raftgate_model::spec::{Endpoint, PathMatchType, RouteMatch, Rule, ServiceSpec};
 use raftgate_model::{Kind, Name, ResourceKey, Revision};
 use raftgate_observe::RequestMetrics;
 use smol_str::SmolStr;
@@ -33,7 +33,7 @@ pub struct CompiledRule {
     /// Whether the route is a `GRPCRoute`, which handles only gRPC requests. The flag is stored
     /// here so that requests do not have to read the scope.
     pub(crate) is_grpc: bool,
-    /// Whether the route is [`Unusual::Unservable`], or the rule is a refusal. The flag is stored here
+    /// Whether the route does not compile, or the rule is a refusal. The flag is stored here
     /// so that requests do not have to read the scope.
     pub(crate) is_unservable: bool,
     /// Whether the rule or its route names any policies.
@@ -137,34 +137,13 @@ impl CompiledRule {
     /// Returns the reason if this node cannot compile the rule's route, or if a controller could not
     /// translate the rule. Such a rule has no backends, and its requests get a 500 response.
     pub fn unservable(&self) -> Option<&str> {
-        match self.is_unservable.then(|| self.scope.unusual.as_deref())? {
-            Some(Unusual::Unservable(reason)) => Some(reason),
-            _ => Some(
+        match self.is_unservable.then(|| self.scope.error.as_deref())? {
+            Some(reason) => Some(reason),
+            None => Some(
                 "the rule cannot be served; the status or the Events of its Kubernetes object say \
                  why",
             ),
         }
-    }
-
-    /// Returns the rule's later settings. A rule that has any also has a filter, so that other
-    /// requests do not have to read the scope.
-    #[inline]
-    pub fn options(&self) -> Option<&RuleOptions> {
-        match (!self.rule.filters.is_empty()).then(|| self.scope.unusual.as_deref())?? {
-            Unusual::Options(options) => options.get(&self.rule_index),
-            Unusual::Unservable(_) => None,
-        }
-    }
-
-    /// Returns true if the rule states that its requests are meant to get around `policy`.
-    pub(crate) fn bypasses(&self, policy: &Name) -> bool {
-        self.options()
-            .is_some_and(|options| options.bypasses.contains(policy))
-    }
-
-    /// Returns true if requests that pass the rule's policies get 404.
-    pub fn is_not_found(&self) -> bool {
-        self.options().is_some_and(|it| it.is_not_found)
     }
 }
 
@@ -175,20 +154,12 @@ pub(crate) struct Scope {
     pub(crate) hostnames: Box<[SmolStr]>,
     /// The listeners that the route is bound to. An empty list means all listeners.
     pub(crate) listeners: Box<[Box<str>]>,
-    pub(crate) unusual: Option<Box<Unusual>>,
+    /// The compilation error, if this node cannot serve the route. The box keeps the field small.
+    pub(crate) error: Option<Box<SmolStr>>,
     /// Whether the route is derived from an Ingress.
     pub(crate) is_of_ingress: bool,
     /// Whether the route is derived from any Kubernetes object.
     pub(crate) is_managed: bool,
-}
-
-/// The facts that few routes have.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Unusual {
-    /// The compilation error, if this node cannot serve the route.
-    Unservable(String),
-    /// The later settings of rules, by their index.
-    Options(BTreeMap<u32, RuleOptions>),
 }
 
 /// A route's compiled rules, with the key that is needed to remove them again.
@@ -211,7 +182,7 @@ impl CompiledRoute {
         listeners.map(|listener| (listener.as_ref(), self.key.clone()))
     }
 
-    /// Returns true if both routes have the same hostnames, listeners, age, options and compilation error.
+    /// Returns true if both routes have the same hostnames, listeners, age and compilation error.
     pub(crate) fn claims_same(&self, other: &CompiledRoute) -> bool {
         match (self.rules.first(), other.rules.first()) {
             (Some(one), Some(other)) => {

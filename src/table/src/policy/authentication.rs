@@ -10,7 +10,7 @@ use http::HeaderValue;
 use http::header::AUTHORIZATION;
 use raftgate_model::spec::{
     AccessRule, ApiKeyMethod, Authentication, BasicMethod, CertificateName, HashedSecret,
-    PolicyOptions, TokenMethods,
+    PolicySpec, TokenMethods,
 };
 use raftgate_model::{Name, header_value, revoked_keys};
 use sha2::{Digest as _, Sha256};
@@ -77,7 +77,7 @@ impl From<TokenError> for CredentialError {
 /// The policy whose methods are tried, and the means to check a credential.
 pub(super) struct Context<'a, S> {
     pub(super) policy: &'a Name,
-    pub(super) options: Option<&'a PolicyOptions>,
+    pub(super) spec: Option<&'a PolicySpec>,
     pub(super) checks: &'a Checks,
     pub(super) feature_level: u32,
     /// The client for providers, or `None` if the request is only explained.
@@ -86,8 +86,7 @@ pub(super) struct Context<'a, S> {
 
 impl<'a, S> Context<'a, S> {
     pub(super) fn tokens(&self) -> &'a TokenMethods {
-        self.options
-            .map_or(TokenMethods::NONE, |options| &options.tokens)
+        self.spec.map_or(TokenMethods::NONE, |spec| &spec.tokens)
     }
 }
 
@@ -240,9 +239,7 @@ fn key_in_headers<'q>(
     for_tokens: &mut Option<HeaderMap>,
 ) -> Result<Option<Cow<'q, str>>, &'static str> {
     let headers = question.headers;
-    let key_headers = context
-        .options
-        .map_or(&[][..], |options| &options.key_headers);
+    let key_headers = context.spec.map_or(&[][..], |spec| &spec.key_headers);
     // An opaque token looks like a key.
     let may_be_token = |text: &str| {
         is_token(text)

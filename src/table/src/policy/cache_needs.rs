@@ -135,11 +135,7 @@ impl NeededParameters {
         };
         let conditions = matched.route_match().query_params.iter();
         let mut names = Vec::from_iter(conditions.map(|condition| condition.name.clone()));
-        if let Some(modifier) = matched
-            .rule
-            .options()
-            .and_then(|options| options.query.as_ref())
-        {
+        if let Some(modifier) = matched.rule.rule.query_modifier() {
             let written = modifier.set.iter().chain(&modifier.add);
             names.extend(written.map(|parameter| parameter.name.clone()));
         }
@@ -148,7 +144,7 @@ impl NeededParameters {
         let is_implicit = matches!(filter, NameFilter::Only(_));
         let scripts = chain
             .iter()
-            .filter_map(|attached| matched.snapshot.script_of(attached));
+            .filter_map(|attached| attached.spec().and_then(|spec| spec.script.as_ref()));
         NeededParameters {
             sent: query.unwrap_or_default().to_owned(),
             names,

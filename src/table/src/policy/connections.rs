@@ -54,14 +54,9 @@ impl<'a> Connection<'a> {
     fn first_for_requests(&self, chain: &[AttachedPolicy]) -> Option<(usize, Option<Section>)> {
         chain.iter().enumerate().find_map(|(index, it)| {
             // A quota needs a caller.
-            let of_quota = self
-                .matched
-                .snapshot
-                .sections_of(it)?
-                .quota()
-                .map(|_| Section::Authentication);
+            let of_quota = it.spec()?.enforced_quota().map(|_| Section::Authentication);
             let section = section_for_requests(it.spec()?).or(of_quota);
-            (section.is_some() || self.matched.snapshot.script_of(it).is_some())
+            (section.is_some() || it.spec().and_then(|spec| spec.script.as_ref()).is_some())
                 .then_some((index, section))
         })
     }

@@ -366,9 +366,7 @@ pub(super) async fn verify(
     let Secret::Plain(secret) = &settings.client_secret else {
         return Err(CredentialError::NoProvider);
     };
-    let hosts = context
-        .options
-        .and_then(|options| options.allowed_hosts.as_ref());
+    let hosts = context.spec.and_then(|spec| spec.allowed_hosts.as_ref());
     let call = IntrospectionCall {
         policy: context.policy,
         settings,

@@ -392,7 +392,7 @@ impl<S: AuthService> Evaluation<'_, S> {
         let earlier = keeps_apart.then(|| std::mem::take(&mut self.passed.callers));
         let context = Context {
             policy,
-            options: table.policies.modifiers.get(policy).map(AsRef::as_ref),
+            spec: table.policy_spec(policy),
             checks: self.checks,
             feature_level: table.feature_level(),
             services: self.counts.then_some(self.services),

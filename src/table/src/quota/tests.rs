@@ -1,6 +1,6 @@
 //! Simulates nodes that share a quota.
 
-use raftgate_model::spec::parse_policy_settings;
+use raftgate_model::spec::parse_policy;
 use raftgate_model::usage::Entry;
 use raftgate_model::{Command, CommandBody, State, StatusChanges};
 use serde_json::json;
@@ -24,7 +24,7 @@ impl World {
         World {
             state: State::default(),
             table: Snapshot::with_keyring(Arc::default()),
-            settings: parse_policy_settings(&spec).unwrap().spec.1.quota.unwrap(),
+            settings: parse_policy(&spec).unwrap().spec.1.quota.unwrap(),
             nodes,
             now: Timestamp(1),
         }
@@ -128,7 +128,7 @@ fn only_new_callers_are_refused_if_there_are_too_many() {
 }
 
 fn settings_with(fields: serde_json::Value) -> Arc<QuotaSettings> {
-    parse_policy_settings(&json!({"quota": fields}))
+    parse_policy(&json!({"quota": fields}))
         .unwrap()
         .spec
         .1

@@ -34,7 +34,7 @@ use super::logins::OpenLoginKey;
 use super::monitored::MonitoredServices;
 use super::purges::Purges;
 use super::request::Matched;
-use super::services::AllOptions;
+use super::services::ServiceIndexes;
 use super::shared_endpoints::SharedEndpoints;
 use super::streams::Streams;
 use super::teams::Teams;
@@ -73,7 +73,7 @@ pub struct Snapshot {
     /// The conflict state, which determines the active routes.
     pub(super) conflicts: RouteConflicts,
     pub(super) services: Services,
-    pub(super) service_options: AllOptions,
+    pub(super) service_indexes: ServiceIndexes,
     pub(super) shared_endpoints: SharedEndpoints,
     monitored: MonitoredServices,
     pub(super) discovering: DiscoveringServices,
@@ -145,7 +145,7 @@ impl Snapshot {
             routes: Routes::default(),
             conflicts: RouteConflicts::default(),
             services: Services::default(),
-            service_options: AllOptions::default(),
+            service_indexes: ServiceIndexes::default(),
             shared_endpoints: SharedEndpoints::default(),
             monitored: MonitoredServices::default(),
             discovering: DiscoveringServices::default(),
@@ -468,7 +468,7 @@ impl Snapshot {
                 || self.streams.all.contains_key(key)
                 || self.detached.routes.contains_key(key)
                 || (key.kind == Kind::Service && self.service(&key.name).is_some())
-                || (key.kind == Kind::LISTENER
+                || (key.kind == Kind::Listener
                     && self.listeners.contains_key(&closed_listener(&key.name)))
                 || (key.kind == Kind::Consumer && self.consumers.get(&key.name).is_some())
                 || (key.kind == Kind::Policy && self.policy(&key.name).is_some())

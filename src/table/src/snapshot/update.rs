@@ -81,10 +81,7 @@ impl Snapshot {
             match (*kind, own_services.get(name), own_policies.get(name)) {
                 (Kind::Service, Some(own), _) => self.services.insert(Arc::clone(own)),
                 (Kind::Service, None, _) => _ = self.services.remove(name),
-                (_, _, Some(own)) => {
-                    let modifiers = own_policies.modifiers.get(name).cloned();
-                    self.policies.insert(Arc::clone(own), modifiers);
-                }
+                (_, _, Some(own)) => self.policies.insert(Arc::clone(own)),
                 (_, _, None) => self.policies.remove(name),
             }
         }
@@ -111,10 +108,8 @@ impl Snapshot {
         }
         match compiled {
             Compiled::Route(route) => return Some(route),
-            Compiled::Service(service, options) => {
-                if let Some(options) = options {
-                    self.service_options.insert(&resource.key.name, options);
-                }
+            Compiled::Service(service) => {
+                self.service_indexes.insert(&service);
                 if self.may_add_policies(&service) {
                     self.guards.note_service(&service);
                 }
@@ -137,17 +132,16 @@ impl Snapshot {
             Compiled::Discovery => {
                 self.discoveries.insert(resource.key.name.clone());
             }
-            Compiled::Policy(policy, modifiers) => {
-                self.policies.insert(Arc::clone(&policy), modifiers);
-                if self.policies.guards_listeners(&policy) {
+            Compiled::Policy(policy) => {
+                self.policies.insert(Arc::clone(&policy));
+                if !policy.spec.listeners.is_empty() && policy.spec.has_guard() {
                     self.guards.note_listener_guard();
                 }
             }
-            Compiled::Consumer(consumer, found_by, expiries, signing_keys) => {
+            Compiled::Consumer(consumer, found_by, expiries) => {
                 self.consumers.remove(&consumer.name);
                 self.consumers.set_expiries(&consumer.name, expiries);
-                self.consumers
-                    .set_signing_keys(&consumer.name, signing_keys);
+
                 self.consumers.insert(consumer, found_by);
             }
             Compiled::Listener(name, listener) => {
@@ -272,11 +266,11 @@ impl Snapshot {
                 }
             }
             Kind::Service => {
-                self.service_options.remove(&key.name);
                 self.monitored.remove(&key.name);
                 self.slowly_starting.remove(&key.name);
                 if let Some(service) = self.services.remove(&key.name) {
                     self.discovering.remove(&service);
+                    self.service_indexes.remove(&service);
                 }
             }
             Kind::Certificate => {
@@ -291,7 +285,7 @@ impl Snapshot {
             }
             Kind::Policy => self.policies.remove(&key.name),
             Kind::Consumer => self.consumers.remove(&key.name),
-            Kind::LISTENER => {
+            Kind::Listener => {
                 self.listeners.remove(&key.name);
                 self.listeners.remove(&closed_listener(&key.name));
             }

@@ -454,7 +454,7 @@ fn an_explanation_reports_a_non_grpc_request() {
 fn unreadable_listeners_policies_and_stream_routes_keep_their_places() {
     let state = state_of(vec![
         put(
-            Kind::LISTENER,
+            Kind::Listener,
             "admin",
             &json!({"port": 443, "hostname": "a.com", "tls": {"later": 1},
                 "trustedProxies": ["10.0.0.0/8"], "proxyProtocol": true}),
@@ -475,7 +475,7 @@ fn unreadable_listeners_policies_and_stream_routes_keep_their_places() {
             &json!({"policies": ["office"], "later": 1}),
         ),
         put(
-            Kind::TLS_ROUTE,
+            Kind::TlsRoute,
             "vault",
             &json!({"hostnames": ["a.com"], "later": 1}),
         ),
@@ -502,7 +502,7 @@ fn unreadable_listeners_policies_and_stream_routes_keep_their_places() {
             .is_empty()
     );
     let vault = snapshot
-        .stream_claimants(Kind::TLS_ROUTE, "a.com")
+        .stream_claimants(Kind::TlsRoute, "a.com")
         .next()
         .unwrap();
     assert!(vault.rule.backend_refs.is_empty());

@@ -91,7 +91,7 @@ fn compiled(route: &TestRoute) -> Arc<CompiledRoute> {
         updated_at: Timestamp(0),
         spec,
     };
-    Arc::new(compile_route(&resource, route.spec.clone().into()))
+    Arc::new(compile_route(&resource, route.spec.clone()))
 }
 
 fn add(snapshot: &mut Snapshot, route: &TestRoute) {

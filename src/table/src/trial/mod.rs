@@ -140,7 +140,7 @@ impl Trial {
 
     /// Returns the percentage of the affected requests that each group gets.
     pub fn share_at(&self, now: Instant) -> u8 {
-        match self.micros(now) < self.until.load(Relaxed) || KnownBug::grant_never_expires() {
+        match self.micros(now) < self.until.load(Relaxed) || KnownBug::GrantNeverExpires.is_on() {
             true => self.share.load(Relaxed),
             false => 0,
         }

@@ -87,8 +87,5 @@ impl TrialTable {
 /// Returns true if two rules treat a request that matches both in the same way.
 fn is_same(old: &CompiledRule, new: &CompiledRule) -> bool {
     std::ptr::eq(old, new)
-        || (old.route == new.route
-            && old.rule == new.rule
-            && old.options() == new.options()
-            && old.unservable() == new.unservable())
+        || (old.route == new.route && old.rule == new.rule && old.unservable() == new.unservable())
 }

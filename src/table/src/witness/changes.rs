@@ -110,14 +110,12 @@ pub(super) fn route_of<'t>(
 }
 
 fn is_same_policy(tables: [&Snapshot; 2], name: &Name) -> bool {
-    let [Some(old), Some(new)] =
-        tables.map(|table| Some(table.policies.sections(table.policy(name)?)))
-    else {
+    let [Some(old), Some(new)] = tables.map(|table| table.policy_spec(name)) else {
         return false;
     };
     old.guards_like(new)
-        && old.spec.enabled == new.spec.enabled
-        && old.spec.listeners == new.spec.listeners
+        && old.enabled == new.enabled
+        && old.listeners == new.listeners
         && tables[0].place_of(name) == tables[1].place_of(name)
 }
 
@@ -144,7 +142,7 @@ impl<'t> Changes<'t> {
             match key.kind {
                 Kind::Service => _ = changes.services.insert(name),
                 Kind::Policy if !is_same_policy(tables, name) => _ = changes.policies.insert(name),
-                Kind::LISTENER => ports.extend(
+                Kind::Listener => ports.extend(
                     tables
                         .iter()
                         .filter_map(|table| Some(table.listeners.get(name)?.spec.bind_port)),
@@ -161,11 +159,7 @@ impl<'t> Changes<'t> {
             changes
                 .listeners
                 .extend(sharing.map(|(name, _)| name.as_str()));
-            let guard = |name| {
-                table
-                    .policy(name)
-                    .filter(|policy| table.policies.sections(policy).has_guard())
-            };
+            let guard = |name| table.policy(name).filter(|policy| policy.spec.has_guard());
             let placed = table.policies.placed.iter().filter(|name| {
                 (index == 0 || changes.policies.contains(name)) && guard(name).is_some()
             });
@@ -306,8 +300,7 @@ impl<'t> Changes<'t> {
             areas.extend(changed.flat_map(|(_, rule)| Area::all_of(rule, key.kind)));
         }
         let has_moved = |name: &&&Name| {
-            let [before, after] = [old, new]
-                .map(|table| Some((&table.service(name)?.spec, table.service_options(name))));
+            let [before, after] = [old, new].map(|table| Some(&table.service(name)?.spec));
             after.is_some() && before != after
         };
         let moved = BTreeSet::from_iter(
@@ -361,9 +354,7 @@ impl<'t> Changes<'t> {
                 .flat_map(|first| old.with_fallbacks(first));
             services.contains(name)
                 || passed.any(|service| {
-                    let fallback = old
-                        .service_options(&service.id.name)
-                        .and_then(|options| options.fallback_service());
+                    let fallback = service.spec.fallback_service();
                     fallback.is_some_and(|name| services.contains(name))
                         || service
                             .spec

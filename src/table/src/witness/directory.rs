@@ -223,7 +223,7 @@ impl Directory {
         }
         for service in table.services.difference(&services) {
             let name = &service.id.name;
-            let hashes = identities(table, service).iter().map(hash).collect_vec();
+            let hashes = identities(service).iter().map(hash).collect_vec();
             self.by_identity.extend(
                 hashes
                     .iter()

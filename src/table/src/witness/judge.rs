@@ -53,7 +53,7 @@ impl Arrival<'_> {
         decision: &Decision<'_>,
         guarded: &CompiledRule,
     ) -> Option<Finding> {
-        if self.matched.rule.bypasses(policy) {
+        if self.matched.rule.rule.bypasses(policy) {
             return None;
         }
         let id = |rule: &CompiledRule| RouteId {

@@ -24,12 +24,9 @@ pub(super) fn rewrites(rule: &CompiledRule) -> impl Iterator<Item = &UrlRewrite>
 }
 
 /// Returns texts of which two services share one if they have the same backend.
-pub(super) fn identities(table: &Snapshot, service: &Service) -> Vec<String> {
+pub(super) fn identities(service: &Service) -> Vec<String> {
     let name = &service.id.name;
-    if let Some(files) = table
-        .service_options(name)
-        .and_then(|options| options.files.as_ref())
-    {
+    if let Some(files) = &service.spec.files {
         return vec![format!("files {}", files.root)];
     }
     let discovered = service.spec.discovery.iter().map(|discovery| {
@@ -53,8 +50,8 @@ pub(super) fn identities(table: &Snapshot, service: &Service) -> Vec<String> {
 /// Returns the page for the path that a service gets. That of a file starts at its root.
 pub(super) fn page_of(table: &Snapshot, service: &Name, path: &str) -> String {
     let files = table
-        .service_options(service)
-        .and_then(|options| options.files.as_ref());
+        .service(service)
+        .and_then(|service| service.spec.files.as_ref());
     match files.map(|files| files.path.trim_matches('/')) {
         None | Some("") => path.to_owned(),
         Some(directory) => format!("/{directory}{path}"),
@@ -97,7 +94,7 @@ pub(super) fn replaced_prefixes<'t>(
     rule: &'t CompiledRule,
 ) -> impl Iterator<Item = &'t [String; 2]> {
     services_of(table, rule)
-        .filter_map(|service| table.prefix_of_fallback(service)?.prefixes.as_ref())
+        .filter_map(|service| service.spec.fallback_with_prefix()?.prefixes.as_ref())
 }
 
 /// Returns the policies that a rule and its service apply on every listener.

@@ -338,7 +338,7 @@ impl Endpoint {
         let endpoint = Rc::clone(self);
         spawn_local(async move {
             match endpoint.protocol {
-                Protocol::Http1 | Protocol::Https => {
+                Protocol::Http1 | Protocol::Https | Protocol::Tcp | Protocol::Udp => {
                     let opened = endpoint
                         .open_and_record(connect_timeout, |slot| endpoint.open_http1(slot))
                         .await;
@@ -384,10 +384,12 @@ impl Endpoint {
         reuse: Reuse,
     ) -> Result<Connection, SendFailure> {
         Ok(Connection(match self.protocol {
-            Protocol::Http1 | Protocol::Https if reuse == Reuse::Any => {
+            Protocol::Http1 | Protocol::Https | Protocol::Tcp | Protocol::Udp
+                if reuse == Reuse::Any =>
+            {
                 Channel::Http1(self.wait(connect_timeout).await?)
             }
-            Protocol::Http1 | Protocol::Https => {
+            Protocol::Http1 | Protocol::Https | Protocol::Tcp | Protocol::Udp => {
                 // The new connection replaces an idle one. Otherwise the pool would keep growing.
                 self.close_oldest_of(&self.idle);
                 Channel::Http1(

@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::TokioIo;
 use raftgate_base::pb::health::{self, ServingStatus};
-use raftgate_model::spec::{ActiveCheck, CheckRequest, HeaderValue, ServiceOptions, socket_path};
+use raftgate_model::spec::{ActiveCheck, CheckRequest, HeaderValue, ServiceSpec, socket_path};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -35,10 +35,10 @@ pub(super) struct Check {
 }
 
 impl Check {
-    pub(super) fn of(policy: &Arc<ActiveCheck>, options: Option<&ServiceOptions>) -> Check {
+    pub(super) fn of(policy: &Arc<ActiveCheck>, service: &ServiceSpec) -> Check {
         Check {
             policy: Arc::clone(policy),
-            expected_body: options.and_then(|options| options.expected_body.clone()),
+            expected_body: service.expected_body.clone(),
         }
     }
 }

@@ -29,7 +29,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use raftgate_base::time;
-use raftgate_model::spec::ServiceOptions;
 use raftgate_observe::CounterVec;
 use raftgate_table::{Certificate, Live, MonitoredServices, Service, Snapshot};
 use tokio::sync::{mpsc, oneshot};
@@ -165,7 +164,7 @@ struct Monitor {
 struct MonitoredService {
     service: Arc<Service>,
     certificate: Option<Arc<Certificate>>,
-    options: Option<Arc<ServiceOptions>>,
+
     /// Keeps the names in use, so that they are resolved before the first request.
     names: Vec<Arc<HostName>>,
     checks: HashMap<EndpointId, EndpointChecks>,
@@ -245,12 +244,10 @@ impl Monitor {
                 .flatten()
                 .cloned()
         };
-        let changed = self.services.values().filter(|known| {
-            let options = table
-                .table_of(&known.service.id)
-                .service_options(&known.service.id.name);
-            certificate_of(known) != known.certificate || options != known.options.as_ref()
-        });
+        let changed = self
+            .services
+            .values()
+            .filter(|known| certificate_of(known) != known.certificate);
         let changed: Vec<_> = changed
             .map(|known| (Arc::clone(&known.service), certificate_of(known)))
             .collect();
@@ -317,7 +314,6 @@ impl Monitor {
     /// Updates the monitoring of a service that is new or changed, or whose hostnames have new
     /// addresses.
     fn update(&mut self, service: &Arc<Service>, certificate: Option<&Arc<Certificate>>) {
-        let name = &service.id.name;
         let key = key_of(&service.id);
         if self.services.get(&key).is_some_and(|known| {
             known.service.id != service.id || service.spec.health_check().active.is_none()
@@ -326,12 +322,9 @@ impl Monitor {
         }
         let (resolved, names) = resolve(service.endpoints(), &self.registry.names);
         let known = self.services.remove(&key);
-        let table = self.live.load();
-        let options = table.table_of(&service.id).service_options(name).cloned();
+
         let is_same = known.as_ref().is_some_and(|known| {
-            has_same_checks(&known.service, service)
-                && known.options == options
-                && known.certificate.as_ref() == certificate
+            has_same_checks(&known.service, service) && known.certificate.as_ref() == certificate
         });
         let first_results = known
             .as_ref()
@@ -347,14 +340,9 @@ impl Monitor {
                     None => {
                         let health = self.registry.health(service, &endpoint.id);
                         EndpointChecks::start(
-                            self.checker.endpoint(
-                                service,
-                                certificate,
-                                options.as_deref(),
-                                &endpoint,
-                                policy,
-                            ),
-                            Check::of(policy, options.as_deref()),
+                            self.checker
+                                .endpoint(service, certificate, &endpoint, policy),
+                            Check::of(policy, &service.spec),
                             health,
                             Rc::clone(&self.pace),
                             Rc::clone(&first_results),
@@ -367,7 +355,6 @@ impl Monitor {
         let monitored = MonitoredService {
             service: Arc::clone(service),
             certificate: certificate.cloned(),
-            options,
             names,
             checks,
             first_results,
@@ -390,6 +377,9 @@ fn has_same_checks(one: &Service, other: &Service) -> bool {
         (
             service.spec.protocol,
             service.spec.tls.clone(),
+            service.spec.alt_names.clone(),
+            service.spec.proxy_protocol,
+            service.spec.expected_body.clone(),
             service.spec.health_check().active.clone(),
         )
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use raftgate_base::time;
-use raftgate_model::spec::{self, ActiveCheck, CheckRequest, ServiceOptions};
+use raftgate_model::spec::{self, ActiveCheck, CheckRequest};
 use raftgate_observe::CounterVec;
 use raftgate_table::{Certificate, Service};
 use tokio::sync::oneshot;
@@ -28,8 +28,7 @@ pub struct Probe {
     pub service: Arc<Service>,
     /// The service's client certificate.
     pub certificate: Option<Arc<Certificate>>,
-    /// The service's later settings.
-    pub options: Option<Arc<ServiceOptions>>,
+
     /// The endpoint's address.
     pub address: String,
     /// A path that must give 2xx, in addition to the service's own check.
@@ -47,7 +46,7 @@ impl Probe {
     /// Returns the checks that the endpoint must pass.
     fn checks(&self) -> Vec<Check> {
         let own = self.service.spec.health_check().active.as_ref();
-        let options = self.options.as_deref();
+
         let host = own.and_then(|own| match &own.request {
             CheckRequest::Http { host, .. } => host.clone(),
             _ => None,
@@ -61,9 +60,7 @@ impl Probe {
             _ if self.hanging.is_some() => Some(get("/", 200..=999)),
             (Some(path), _) => Some(get(path, 200..=299)),
             (None, Some(_)) => None,
-            (None, None) if options.is_some_and(|options| options.is_tcp) => {
-                Some(CheckRequest::Tcp)
-            }
+            (None, None) if self.service.spec.protocol.is_stream() => Some(CheckRequest::Tcp),
             // A server may accept connections before its application runs.
             (None, None) => Some(get("/", 200..=499)),
         };
@@ -84,7 +81,7 @@ impl Probe {
             expected_body: None,
         });
         own.filter(|_| self.hanging.is_none())
-            .map(|own| Check::of(own, options))
+            .map(|own| Check::of(own, &self.service.spec))
             .into_iter()
             .chain(further)
             .collect()
@@ -105,7 +102,7 @@ impl Checker {
         &self,
         service: &Arc<Service>,
         certificate: Option<&Arc<Certificate>>,
-        options: Option<&ServiceOptions>,
+
         resolved: &ResolvedEndpoint,
         check: &ActiveCheck,
     ) -> Rc<Endpoint> {
@@ -136,11 +133,7 @@ impl Checker {
             Arc::default(),
             None,
         );
-        endpoint.announce_checks(
-            options
-                .and_then(|options| options.proxy_protocol)
-                .filter(|_| check.port.is_none()),
-        );
+        endpoint.announce_checks(service.spec.proxy_protocol.filter(|_| check.port.is_none()));
         endpoint
     }
 
@@ -166,19 +159,13 @@ impl Checker {
     }
 
     async fn probe_one(&self, probe: &Probe, resolved: &ResolvedEndpoint) -> Result<(), String> {
-        let is_udp = probe.options.as_ref().is_some_and(|options| options.is_udp);
+        let is_udp = probe.service.spec.protocol == spec::Protocol::Udp;
         if is_udp && probe.path.is_none() && probe.service.spec.health_check().active.is_none() {
             return Err("a UDP service needs a `healthCheck.active` to be probed".to_owned());
         }
         let run = async |settings: Check| {
-            let (certificate, options) = (probe.certificate.as_ref(), probe.options.as_deref());
-            let endpoint = self.endpoint(
-                &probe.service,
-                certificate,
-                options,
-                resolved,
-                &settings.policy,
-            );
+            let certificate = probe.certificate.as_ref();
+            let endpoint = self.endpoint(&probe.service, certificate, resolved, &settings.policy);
             check(&endpoint, &settings).await
         };
         let checked = try_join_all(probe.checks().into_iter().map(run));

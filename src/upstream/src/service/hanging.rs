@@ -42,7 +42,7 @@ impl Upstreams {
         let probe = Probe {
             service: Arc::clone(service),
             certificate: table.client_certificate(service).ok().flatten().cloned(),
-            options: table.service_options(&service.id.name).cloned(),
+
             address: endpoint.address().to_owned(),
             path: None,
             is_marked: false,

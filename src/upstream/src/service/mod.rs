@@ -207,9 +207,7 @@ impl Upstreams {
     pub fn has_usable_fallback(&self, table: &Snapshot, service: &Service) -> bool {
         let services = self.services.borrow();
         table.with_fallbacks(service).skip(1).any(|fallback| {
-            let has_files = table
-                .service_options(&fallback.id.name)
-                .is_some_and(|options| options.files.is_some());
+            let has_files = fallback.spec.files.is_some();
             let runtime = services
                 .get(&key_of(&fallback.id))
                 .filter(|runtime| std::ptr::eq(&*runtime.service, fallback));

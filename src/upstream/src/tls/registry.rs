@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use raftgate_base::key_exchange::KeyExchange;
 use raftgate_model::spec::ServiceTls;
-use raftgate_table::{Certificate, Live, Service, ServiceId};
+use raftgate_table::{Certificate, Service, ServiceId};
 use rustls::crypto::CryptoProvider;
 use rustls_native_certs::{CertificateResult, load_native_certs};
 
@@ -25,8 +25,6 @@ pub struct TlsClients {
     provider: Arc<CryptoProvider>,
     system: SystemAuthorities,
     known: Mutex<Known>,
-    /// The table, for the settings that a [`Service`] lacks.
-    live: Option<Arc<Live>>,
 }
 
 #[derive(Debug, Default)]
@@ -42,14 +40,6 @@ impl TlsClients {
         TlsClients::with_system(load_native_certs)
     }
 
-    /// Creates an empty cache whose clients also apply `subjectAltNames`.
-    pub fn following(live: Arc<Live>) -> TlsClients {
-        TlsClients {
-            live: Some(live),
-            ..TlsClients::new()
-        }
-    }
-
     /// Creates a cache that gets the system's CA certificates from `load`.
     pub(super) fn with_system(load: fn() -> CertificateResult) -> TlsClients {
         let provider = Arc::new(KeyExchange::Client.provider());
@@ -58,7 +48,6 @@ impl TlsClients {
             provider,
             system,
             known: Mutex::default(),
-            live: None,
         }
     }
 
@@ -70,12 +59,8 @@ impl TlsClients {
         tls: &Arc<ServiceTls>,
         certificate: Option<&Arc<Certificate>>,
     ) -> Arc<TlsClient> {
-        let table = self.live.as_ref().map(|live| live.load());
-        let options = table
-            .as_ref()
-            .and_then(|it| it.table_of(&service.id).service_options(&service.id.name));
         let identity = Identity {
-            alt_names: options.map(|it| it.alt_names.clone()).unwrap_or_default(),
+            alt_names: service.spec.alt_names.clone(),
             service: service.id.clone(),
             protocol: service.spec.protocol,
             tls: Arc::clone(tls),

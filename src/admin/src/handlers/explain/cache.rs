@@ -24,7 +24,7 @@ pub(super) fn step(
     let rule = &matched.rule.rule;
     let of_policies = chain
         .iter()
-        .filter_map(|it| table.modifiers_of(it))
+        .filter_map(|it| it.spec())
         .flat_map(|it| &it.filters);
     let filters = rule
         .filters
@@ -46,9 +46,8 @@ pub(super) fn step(
     let headers = &headers;
     let has_body = headers.contains_key(TRANSFER_ENCODING)
         || headers.get(CONTENT_LENGTH).is_some_and(|it| it != "0");
-    let options = service.and_then(|it| table.service_options(&it.id.name));
-    let of_files = options
-        .and_then(|it| it.files.as_ref())
+    let of_files = service
+        .and_then(|service| service.spec.files.as_ref())
         .map(|_| "files are not cached");
 
     let identity = identity_by_rule(

@@ -214,14 +214,13 @@ fn describe_target(
         .filter(|name| client.sees(name))
         .collect();
     let credentials = target
-        .options
+        .service
+        .spec
+        .credentials
         .iter()
-        .flat_map(|options| &options.credentials)
         .flat_map(|credentials| &credentials.headers);
     backend.credentials = credentials.map(|(name, _)| name.to_string()).collect();
-    let keeps_host = !target
-        .options
-        .is_some_and(|options| options.sends_endpoint_host);
+    let keeps_host = !target.service.spec.sends_endpoint_host;
     let own_host = question
         .headers
         .get(HOST)
@@ -232,10 +231,7 @@ fn describe_target(
         .or(own_host)
         .filter(|_| !target.fixes_host())
         .map(str::to_owned);
-    let is_preserved = matched
-        .rule
-        .options()
-        .is_some_and(|options| options.preserves_path);
+    let is_preserved = matched.rule.rule.preserves_path();
     backend.path = Some(
         matched
             .path_for(
@@ -434,7 +430,7 @@ fn policy_steps(
             policy: attached.name.to_string(),
             managed_by: None,
             from,
-            // A script has no `Section`, because that type is released.
+            // A script runs outside the order of the sections.
             section: step
                 .section
                 .map(Section::as_str)
@@ -470,11 +466,7 @@ fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> api::Referenced
         service: name.to_string(),
         exists: service.is_some(),
         endpoints,
-        protocol: service.map(|service| match snapshot.service_options(name) {
-            Some(options) if options.is_udp => "udp".to_owned(),
-            Some(options) if options.is_tcp => "tcp".to_owned(),
-            _ => service.spec.protocol.as_str().to_owned(),
-        }),
+        protocol: service.map(|service| service.spec.protocol.as_str().to_owned()),
         files: files(snapshot, name),
         backend_policy: None,
         client_certificate,

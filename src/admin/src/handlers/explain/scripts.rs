@@ -35,7 +35,7 @@ fn request_of(question: &Question, passed: &Passed, identity: &IdentityHeaders) 
 
 fn is_path_fixed(matched: &Matched, service: Option<&Service>) -> bool {
     let rule = &matched.rule.rule;
-    let options = service.and_then(|it| matched.snapshot.service_options(&it.id.name));
+
     let of_backend = rule
         .backend_refs
         .iter()
@@ -44,7 +44,7 @@ fn is_path_fixed(matched: &Matched, service: Option<&Service>) -> bool {
         .filters
         .iter()
         .chain(of_backend.flat_map(|it| &it.filters));
-    options.is_some_and(|it| it.files.is_some())
+    service.is_some_and(|service| service.spec.files.is_some())
         || filters.any(|it| matches!(it, Filter::UrlRewrite(it) if it.path.is_some()))
 }
 

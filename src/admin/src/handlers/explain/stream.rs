@@ -74,7 +74,7 @@ pub(super) async fn explain(
     let kind = listener
         .role
         .stream
-        .map_or(Kind::TCP_ROUTE, StreamMode::route_kind);
+        .map_or(Kind::TcpRoute, StreamMode::route_kind);
     if let Some((matched, pattern)) = snapshot.find_stream(&listener, &host) {
         let rule = &matched.rule.rule;
         report.outcome = Some(api::Candidate {

@@ -19,10 +19,10 @@ pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
     for (node, entries) in reports.received {
         items.extend(entries.into_iter().map(|entry| AuditLine { node, entry }));
     }
-    items.sort_by(|one, other| other.entry.entry.time.cmp(&one.entry.entry.time));
+    items.sort_by(|one, other| other.entry.time.cmp(&one.entry.time));
     items.truncate(limit);
     // A full page ends with its oldest line, so earlier gaps are not part of it.
-    let start = items.get(limit - 1).map(|line| &line.entry.entry.time);
+    let start = items.get(limit - 1).map(|line| &line.entry.time);
     let gaps = gaps.received.into_iter();
     let gaps = gaps.filter_map(|(node, gap)| Some(AuditGap { node, ..gap? }));
     let gaps = gaps.chain(super::losses::audit_gaps(&shared));

@@ -116,7 +116,7 @@ fn of_missing<'a>(table: &Snapshot, missing: impl Iterator<Item = &'a Wanted>) -
             .map_or_else(|reason| Some(*reason), |own| own.schedule.message.as_ref());
         let has_check = table
             .acme_issuer(&wanted.issuer_name)
-            .is_some_and(|issuer| issuer.points_to.is_some());
+            .is_some_and(|issuer| issuer.spec.points_to.is_some());
         let hosts = joined(&wanted.hosts);
         match standing
             .as_ref()

@@ -9,7 +9,7 @@ use raftgate_checks::{Cause, Finding, codes};
 use raftgate_config::{LocalConfig, NodeConfig};
 use raftgate_model::spec::{Fallback, Files, socket_path};
 use raftgate_model::{Kind, Name};
-use raftgate_table::Snapshot;
+use raftgate_table::{Service, Snapshot};
 
 const DISK_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -28,8 +28,16 @@ pub(super) fn of(config: Arc<NodeConfig>, table: &Snapshot) -> Vec<Finding> {
     let of_kernel = config.local.problem_of_kernel();
     let mut findings = Vec::new();
     let mut needs: Vec<Need> = Vec::new();
-    for (name, options) in table.services_with_options() {
-        if let Some(files) = &options.files {
+    let is_local = |service: &&Arc<Service>| {
+        let mut endpoints = service.spec.endpoints.iter();
+        service.spec.files.is_some()
+            || endpoints.any(|endpoint| socket_path(&endpoint.address).is_some())
+    };
+    let mut local = Vec::from_iter(table.services().filter(is_local));
+    local.sort_by_key(|service| &service.id.name);
+    for service in local {
+        let name = &service.id.name;
+        if let Some(files) = &service.spec.files {
             let confinement = table.confinement(name, files).to_owned();
             let (config, files) = (Arc::clone(&config), files.clone());
             match (config.local.roots.contains_key(&files.root), &of_kernel) {
@@ -48,10 +56,7 @@ pub(super) fn of(config: Arc<NodeConfig>, table: &Snapshot) -> Vec<Finding> {
                 }
             }
         }
-        let endpoints = table
-            .service(name)
-            .into_iter()
-            .flat_map(|it| &it.spec.endpoints);
+        let endpoints = service.spec.endpoints.iter();
         for path in endpoints.filter_map(|it| socket_path(&it.address)) {
             match config.local.sockets.contains(path) {
                 true => {

@@ -29,9 +29,9 @@ pub(crate) async fn get(Admitted(shared, call): Admitted) -> Response {
     if let Some(scope) = &call.principal.scope {
         for node in &mut ports.nodes {
             node.failures
-                .retain(|it| scope.knows(Kind::LISTENER, &it.listener));
+                .retain(|it| scope.knows(Kind::Listener, &it.listener));
             node.file_listeners
-                .retain(|listener| scope.knows(Kind::LISTENER, &listener.name));
+                .retain(|listener| scope.knows(Kind::Listener, &listener.name));
             // A reason can name another listener.
             node.failures.iter_mut().for_each(|it| it.reason.clear());
         }
@@ -87,7 +87,7 @@ pub(super) fn problems(shared: &Shared) -> impl Iterator<Item = Finding> {
     let failures = of_this_node(shared).failures.into_iter();
     let failures = failures.filter(|it| !it.is_of_udp()).map(|failure| {
         codes::listener_failed(
-            (Kind::LISTENER, failure.listener),
+            (Kind::Listener, failure.listener),
             failure.state,
             Fact::unscoped(failure.reason),
         )
@@ -107,7 +107,7 @@ fn udp_alert(problem: &UdpProblem) -> Finding {
     // It concerns the node, whose file may define the listener.
     Finding {
         resource: None,
-        ..code((Kind::LISTENER, &problem.listener), &problem.reason)
+        ..code((Kind::Listener, &problem.listener), &problem.reason)
     }
 }
 
@@ -121,7 +121,7 @@ pub(super) fn unopened(reports: &Reports<NodeReport>, table: &Snapshot) -> Vec<F
     }
     let names = table.listener_resources().keys();
     names
-        .map(|name| codes::listener_not_allowed((Kind::LISTENER, name)))
+        .map(|name| codes::listener_not_allowed((Kind::Listener, name)))
         .collect()
 }
 

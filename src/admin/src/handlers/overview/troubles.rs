@@ -67,7 +67,7 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
     let of_providers = troubles.recent(Event::Introspection).into_iter();
     let of_senders = troubles.recent(Event::RefusedSender).into_iter();
     let of_senders =
-        of_senders.map(|(name, peer)| codes::proxy_sender_refused((Kind::LISTENER, &name), peer));
+        of_senders.map(|(name, peer)| codes::proxy_sender_refused((Kind::Listener, &name), peer));
     of_reload
         .chain(of_senders)
         .chain(
@@ -79,7 +79,7 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
             troubles
                 .recent(Event::FlowLimit)
                 .into_iter()
-                .map(|(name, limit)| codes::flow_limit((Kind::LISTENER, &name), limit)),
+                .map(|(name, limit)| codes::flow_limit((Kind::Listener, &name), limit)),
         )
         .chain(of_exports)
         .chain(of_buffers(shared, table))
@@ -114,9 +114,8 @@ fn of_buffers(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
     let greedy = recent(Event::ShareUsedUp)
         .map(|(name, _)| codes::buffer_share_used_up((Kind::Service, &name)));
     let streams = |(name, _): &(Name, String)| {
-        let buffering = table.service_options(name).map(|options| options.buffering);
-        table.service(name).is_some()
-            && !buffering.is_some_and(|both| both.requests && both.responses)
+        let buffering = table.service(name).map(|service| service.spec.buffering);
+        buffering.is_some_and(|both| !(both.requests && both.responses))
     };
     let queued = recent(Event::QueuedBehindSlowClient).filter(streams);
     let queued = queued.map(|(name, _)| codes::slow_clients((Kind::Service, &name)));

@@ -1,6 +1,6 @@
 //! Tests the limits of scopes, and the parts of shared limits that are reserved for admins.
 
-use raftgate_model::access::{AccessChange, AccountDocument};
+use raftgate_model::access::{AccessChange, AccountSpec};
 use raftgate_model::{CommandBody, Name};
 
 use super::*;
@@ -135,7 +135,7 @@ async fn the_later_fields_of_an_account_need_their_level_and_are_validated() {
         let body = CommandBody::ChangeAccess {
             account: Name::new("a").unwrap(),
             change: AccessChange::Put {
-                document: AccountDocument::parse(&spec).unwrap().stored().unwrap(),
+                document: AccountSpec::parse(&spec).unwrap().document().unwrap(),
                 expected: None,
             },
             idempotency: None,

@@ -193,13 +193,13 @@ impl World {
             "connection" => return unmatched(Cohort::of_connection("a", HOST)),
             "tcp" => {
                 return Observation {
-                    uses: vec![key(Kind::TCP_ROUTE)],
+                    uses: vec![key(Kind::TcpRoute)],
                     ..unmatched(Cohort::of_stream("a-tcp", ""))
                 };
             }
             "tls" => {
                 return Observation {
-                    uses: vec![key(Kind::TLS_ROUTE)],
+                    uses: vec![key(Kind::TlsRoute)],
                     ..unmatched(Cohort::of_stream("a-tls", HOST))
                 };
             }

@@ -153,7 +153,7 @@ fn is_dns(challenge: &&Challenge) -> bool {
 impl<'a> Solver<'a> {
     /// Returns the issuer's solver, unless none of `challenges` needs it.
     fn of(job: &'a Job, challenges: &[Challenge]) -> Result<Option<Solver<'a>>, Failure> {
-        let spec = job.work.issuer.dns.as_ref();
+        let spec = job.work.issuer.spec.dns.as_ref();
         let Some(spec) = spec.filter(|_| challenges.iter().any(|it| is_dns(&it))) else {
             return Ok(None);
         };

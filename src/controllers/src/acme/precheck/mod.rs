@@ -28,7 +28,7 @@ const RECORDS_MAX: usize = 8;
 /// Checks the job's host, and records the result if it has changed.
 pub(super) async fn run(job: &Job) {
     let Job { work, context, .. } = job;
-    let (Some(points_to), Some(host)) = (&work.issuer.points_to, work.hosts.first()) else {
+    let (Some(points_to), Some(host)) = (&work.issuer.spec.points_to, work.hosts.first()) else {
         return;
     };
     let order = Order {

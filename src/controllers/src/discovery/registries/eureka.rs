@@ -13,7 +13,7 @@ use bytes::Bytes;
 use flate2::read::GzDecoder;
 use http::header::{ACCEPT, ACCEPT_ENCODING, AUTHORIZATION};
 use http::{Request, StatusCode};
-use raftgate_model::spec::{EurekaSpec, Instance, InstanceStatus};
+use raftgate_model::spec::{Eureka, Instance, InstanceStatus};
 use raftgate_upstream::HttpClient;
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The result for each application, by its name in lower case, and for [`NAMES`].
 type Applications = BTreeMap<String, Result<Found, String>>;
 
-pub(super) async fn follow(eureka: &EurekaSpec, mut access: Access) {
+pub(super) async fn follow(eureka: &Eureka, mut access: Access) {
     let connector = access.connector(&eureka.servers);
     let mut client = HttpClient::new(&connector);
     let mut retry = Retry::default();
@@ -80,7 +80,7 @@ pub(super) async fn follow(eureka: &EurekaSpec, mut access: Access) {
 }
 
 async fn fetch(
-    eureka: &EurekaSpec,
+    eureka: &Eureka,
     access: &Access,
     client: &mut HttpClient<'_>,
 ) -> Result<Bytes, String> {

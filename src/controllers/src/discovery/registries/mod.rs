@@ -20,8 +20,8 @@ use hyper_util::rt::TokioIo;
 use raftgate_base::backoff::{Backoff, jittered};
 use raftgate_identity::secrets::SecretLocation;
 use raftgate_model::spec::{
-    DiscoverySpec, DropGuard, EurekaSpec, Instance, Registry, RegistryServers, RouteTemplate,
-    Secret, ServerAddress, parse_discovery, parse_eureka,
+    DiscoverySpec, DropGuard, Instance, Registry, RegistryServers, RouteTemplate, Secret,
+    ServerAddress, parse_discovery,
 };
 use raftgate_model::{Kind, Name, Revision};
 use raftgate_table::{Live, ServiceId};
@@ -50,34 +50,21 @@ pub(super) const NAMES: &str = "";
 
 /// A `Discovery` of a type that this crate follows.
 pub(super) struct Settings {
-    pub(super) client: Client,
+    pub(super) client: Registry,
     pub(super) guard: DropGuard,
     pub(super) routes: Option<RouteTemplate>,
 }
 
-#[derive(Clone)]
-pub(super) enum Client {
-    Released(Registry),
-    Eureka(EurekaSpec),
-}
-
 impl Settings {
     pub(super) fn read(document: &serde_json::Value) -> Option<Settings> {
-        if let Some(parsed) = parse_eureka(document) {
-            let mut spec = parsed.ok()?.spec;
-            return Some(Settings {
-                guard: spec.guard,
-                routes: spec.routes.take(),
-                client: Client::Eureka(spec),
-            });
-        }
         let DiscoverySpec {
             registry,
             guard,
             routes,
         } = parse_discovery(document).ok()?.spec;
-        Some(Settings {
-            client: Client::Released(registry),
+        let is_followed = !matches!(registry, Registry::Kubernetes(_) | Registry::Docker(_));
+        is_followed.then_some(Settings {
+            client: registry,
             guard,
             routes,
         })
@@ -161,13 +148,15 @@ fn grpc_error(server: &ServerAddress, error: String, advice: &str) -> String {
 }
 
 /// Follows the requested services until the future is dropped.
-pub(super) async fn follow(client: Client, access: Access) {
+pub(super) async fn follow(client: Registry, access: Access) {
     match client {
-        Client::Eureka(eureka) => eureka::follow(&eureka, access).await,
-        Client::Released(Registry::Consul(consul)) => consul::follow(consul, access).await,
-        Client::Released(Registry::Etcd(etcd)) => etcd::follow(etcd, access).await,
-        Client::Released(Registry::Nacos(nacos)) => nacos::follow(nacos, access).await,
-        Client::Released(Registry::Dns(dns)) => dns::follow(dns, access).await,
+        Registry::Eureka(eureka) => eureka::follow(&eureka, access).await,
+        Registry::Consul(consul) => consul::follow(consul, access).await,
+        Registry::Etcd(etcd) => etcd::follow(etcd, access).await,
+        Registry::Nacos(nacos) => nacos::follow(nacos, access).await,
+        Registry::Dns(dns) => dns::follow(dns, access).await,
+        // These have their own controllers.
+        Registry::Kubernetes(_) | Registry::Docker(_) => {}
     }
 }
 

@@ -8,7 +8,6 @@ pub(crate) mod spec;
 
 use serde_json::Value;
 
-use self::settings::IssuerSettings;
 use self::spec::AcmeIssuerSpec;
 use super::columns::{Column, names, or_dash};
 use super::{Declaration, KindInfo, Role};
@@ -42,12 +41,5 @@ pub(super) static KIND: KindInfo = KindInfo {
 
 /// Parses an `ACMEIssuer` spec, or returns up to 64 errors.
 pub fn parse_acme_issuer(document: &Value) -> Result<Parsed<AcmeIssuerSpec>, Vec<FieldError>> {
-    cursor::parse(KIND.spec(), &document.into(), |cursor, report| {
-        parse::issuer(cursor, report).map(|settings| settings.spec)
-    })
-}
-
-/// Works like [`parse_acme_issuer`], but returns all fields.
-pub fn parse_issuer_settings(document: &Value) -> Result<Parsed<IssuerSettings>, Vec<FieldError>> {
     cursor::parse(KIND.spec(), &document.into(), parse::issuer)
 }

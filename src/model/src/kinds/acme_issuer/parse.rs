@@ -7,10 +7,9 @@ use http::Uri;
 use itertools::{Either, Itertools as _};
 
 use super::providers::{cloudflare, route53};
-use super::settings::{DnsSettings, IssuerSettings, KeyType, PointsTo, RecordWriter};
+use super::settings::{DnsSettings, KeyType, PointsTo, RecordWriter};
 use super::spec::{
-    AccountBinding, AcmeIssuerSpec, ChallengeKind, DnsProvider, DnsSolver, RouteCertificates,
-    Webhook,
+    AccountBinding, AcmeIssuerSpec, ChallengeKind, DnsProvider, RouteCertificates, Webhook,
 };
 use crate::hostname;
 use crate::kinds::discovery::parse::{dns_key, dns_server, text};
@@ -35,7 +34,7 @@ pub(super) const KEY_TYPES: [(&str, KeyType); 5] = [
     ("RSA-4096", KeyType::Rsa4096),
 ];
 
-pub(super) fn issuer(cursor: &Cursor<'_>, report: &mut Report) -> Option<IssuerSettings> {
+pub(super) fn issuer(cursor: &Cursor<'_>, report: &mut Report) -> Option<AcmeIssuerSpec> {
     let object = cursor.object(report)?;
     let server = object.read("server", directory, report);
     if let Some(field) = object.require("agreeToTerms", report)
@@ -59,34 +58,21 @@ pub(super) fn issuer(cursor: &Cursor<'_>, report: &mut Report) -> Option<IssuerS
     let fallback = object.optional("fallback", |field| field.name(report));
     let dns = dns?;
     let (routes, points_to) = routes?.unzip();
-    let spec = AcmeIssuerSpec {
+    Some(AcmeIssuerSpec {
         server: server?,
         email: email?,
         tls: tls?,
         profile: profile?,
         binding: binding?,
         challenges: challenges?,
-        dns: dns.as_ref().and_then(solver),
+
         routes,
         orders_per_hour_max: orders_per_hour_max? as usize,
-    };
-    Some(IssuerSettings {
-        spec,
+
         key_type: key_type?,
         fallback: fallback?,
         dns,
         points_to: points_to.flatten(),
-    })
-}
-
-fn solver(dns: &DnsSettings) -> Option<DnsSolver> {
-    let RecordWriter::Own(provider) = &dns.writer else {
-        return None;
-    };
-    Some(DnsSolver {
-        provider: provider.clone(),
-        resolvers: dns.resolvers.clone(),
-        propagation_timeout: dns.propagation_timeout,
     })
 }
 

@@ -1,27 +1,11 @@
-//! The whole spec of an `ACMEIssuer`. [`AcmeIssuerSpec`] is a released type, so the fields from
-//! feature level 20 are here.
+//! The settings of an `ACMEIssuer` for keys, DNS providers and the domains of customers.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use super::spec::{AcmeIssuerSpec, DnsProvider};
-use crate::Name;
-use crate::spec::Secret;
+use super::spec::DnsProvider;
 
-/// The parsed spec of an issuer, with all fields.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct IssuerSettings {
-    /// The older fields. Its `dns` is empty for a provider that it cannot describe.
-    pub spec: AcmeIssuerSpec,
-    /// The type of new certificates' keys.
-    pub key_type: KeyType,
-    /// The issuer that orders a certificate if this one fails until shortly before its expiry.
-    pub fallback: Option<Name>,
-    /// The settings for DNS-01.
-    pub dns: Option<DnsSettings>,
-    /// The place to which the new hosts of routes must lead.
-    pub points_to: Option<PointsTo>,
-}
+use crate::spec::Secret;
 
 /// The cluster's public names and addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

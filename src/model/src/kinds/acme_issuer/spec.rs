@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
+use super::settings::{DnsSettings, KeyType, PointsTo};
+use crate::Name;
 use crate::spec::{DnsKey, Secret, ServiceTls};
 
 /// The parsed spec of an issuer.
@@ -25,12 +26,19 @@ pub struct AcmeIssuerSpec {
     pub binding: Option<AccountBinding>,
     /// The challenges, in the order in which they are tried. Never empty.
     pub challenges: Vec<ChallengeKind>,
-    /// The way to publish records for [`ChallengeKind::Dns`], if it is a name server or a webhook.
-    pub dns: Option<DnsSolver>,
+
     /// The hosts of routes that get a certificate.
     pub routes: Option<RouteCertificates>,
     /// The limit on new orders.
     pub orders_per_hour_max: usize,
+    /// The type of new certificates' keys.
+    pub key_type: KeyType,
+    /// The issuer that orders a certificate if this one fails until shortly before its expiry.
+    pub fallback: Option<Name>,
+    /// The settings for DNS-01.
+    pub dns: Option<DnsSettings>,
+    /// The place to which the new hosts of routes must lead.
+    pub points_to: Option<PointsTo>,
 }
 
 impl AcmeIssuerSpec {
@@ -70,17 +78,6 @@ pub enum ChallengeKind {
     /// A TXT record.
     #[serde(rename = "DNS-01")]
     Dns,
-}
-
-/// The settings for DNS-01 challenges.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DnsSolver {
-    /// The server that changes the records.
-    pub provider: DnsProvider,
-    /// The servers that find aliases and name servers. If empty, the system's are used.
-    pub resolvers: Vec<SocketAddr>,
-    /// The time within which all name servers must have a record. Zero skips the check.
-    pub propagation_timeout: Duration,
 }
 
 /// A server that adds and removes TXT records.

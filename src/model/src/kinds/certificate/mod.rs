@@ -5,7 +5,6 @@ mod fields;
 pub(crate) mod spec;
 
 use std::collections::BTreeSet;
-use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::Value;
 

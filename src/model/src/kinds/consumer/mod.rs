@@ -36,16 +36,6 @@ pub(super) static KIND: KindInfo = KindInfo {
 
 /// Parses a `Consumer` spec with secrets in any of their forms, or returns up to 64 errors.
 pub fn parse_consumer(document: &Value) -> Result<Parsed<ConsumerSpec>, Vec<FieldError>> {
-    parse_consumer_settings(document).map(|parsed| parsed.map(|(spec, _)| spec))
-}
-
-/// A consumer, and the signing keys that [`ConsumerSpec`] lacks.
-type ConsumerSettings = (ConsumerSpec, Box<[SigningKey]>);
-
-/// Works like [`parse_consumer`], and also returns the signing keys.
-pub fn parse_consumer_settings(
-    document: &Value,
-) -> Result<Parsed<ConsumerSettings>, Vec<FieldError>> {
     cursor::parse(KIND.spec(), &document.into(), parse::consumer)
 }
 

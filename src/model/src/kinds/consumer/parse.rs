@@ -24,10 +24,7 @@ const PASSWORD_BYTES_MAX: usize = 72;
 const COSTS: std::ops::RangeInclusive<u32> = 4..=14;
 
 /// Parses a `Consumer` spec.
-pub(crate) fn consumer(
-    cursor: &Cursor<'_>,
-    report: &mut Report,
-) -> Option<super::ConsumerSettings> {
+pub(crate) fn consumer(cursor: &Cursor<'_>, report: &mut Report) -> Option<ConsumerSpec> {
     let object = cursor.object(report)?;
     intent::check(&object, Intent::OF_CONSUMERS, report);
     let enabled = object.boolean("enabled", report);
@@ -54,15 +51,15 @@ pub(crate) fn consumer(
             .iter()
             .map(|key| SigningKey::subject(&key.issuer)),
     );
-    let spec = ConsumerSpec {
+    Some(ConsumerSpec {
         enabled: enabled?,
         groups,
         api_keys,
         passwords,
         certificates,
         subjects: subjects.into(),
-    };
-    Some((spec, signing_keys))
+        signing_keys,
+    })
 }
 
 /// Parses a list whose entries must have distinct names.

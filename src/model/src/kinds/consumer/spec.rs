@@ -1,5 +1,6 @@
 //! The spec of a `Consumer`: a caller and the credentials that identify it.
 
+use crate::spec::SigningKey;
 use std::fmt;
 
 use zeroize::Zeroizing;
@@ -19,6 +20,8 @@ pub struct ConsumerSpec {
     pub certificates: Box<[CertificateName]>,
     /// The consumer's accounts at token issuers.
     pub subjects: Box<[TokenSubject]>,
+    /// The keys with which the consumer signs its own tokens.
+    pub signing_keys: Box<[SigningKey]>,
 }
 
 /// The identity that a token was issued for.

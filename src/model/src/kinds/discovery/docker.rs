@@ -10,7 +10,7 @@ use crate::schema::{Field, Type};
 use crate::{Kind, Name, hostname};
 
 /// The settings for Docker. Each node's file names its socket.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DockerSpec {
     /// The hosts and wildcards that labels may name.
     pub hostnames: Vec<String>,

@@ -1,4 +1,4 @@
-//! A `Discovery` of type Eureka, which the released `Registry` cannot describe.
+//! A `Discovery` of type Eureka.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use http::uri::PathAndQuery;
 use itertools::Itertools as _;
 
 use super::parse::{TYPES, drop_guard, login, route_template, servers_at};
-use super::spec::{DropGuard, RegistryServers, RouteTemplate};
+use super::spec::{DiscoverySpec, Registry, RegistryServers};
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::spec::Secret;
@@ -15,8 +15,8 @@ use crate::spec::Secret;
 const HOLD: Duration = Duration::from_secs(180);
 
 /// The settings for Netflix Eureka.
-#[derive(Debug, Clone)]
-pub struct EurekaSpec {
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Eureka {
     /// The addresses of the servers.
     pub servers: RegistryServers,
     /// The path that lists all applications.
@@ -27,10 +27,6 @@ pub struct EurekaSpec {
     pub prefers_ip: bool,
     /// Whether a service is a virtual address instead of an application.
     pub uses_vip: bool,
-    /// The drop protection.
-    pub guard: DropGuard,
-    /// The template for generated routes.
-    pub routes: Option<RouteTemplate>,
 }
 
 /// Splits a URL before its path.
@@ -41,7 +37,7 @@ fn split(url: &str) -> (&str, &str) {
         .map_or((url, "/eureka"), |(index, _)| url.split_at(index))
 }
 
-pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<EurekaSpec> {
+pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<DiscoverySpec> {
     let object = cursor.object(report)?;
     object.tag(&TYPES, report)?;
     let field = object.require("guard", report)?;
@@ -76,12 +72,15 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<EurekaSp
             "each entry must be one URL, and all need the same path, such as /eureka",
         );
     }
-    Some(EurekaSpec {
+    let eureka = Eureka {
         servers,
         path: path?,
         login: login(&object, report)?,
         uses_vip: object.optional("useVipAddress", |field| field.boolean(report))? == Some(true),
         prefers_ip: object.boolean("preferIpAddress", report)?,
+    };
+    Some(DiscoverySpec {
+        registry: Registry::Eureka(eureka),
         guard,
         routes,
     })

@@ -1,5 +1,4 @@
-//! A `Discovery` of type Kubernetes. [`Registry`](crate::spec::Registry) is a released type, so
-//! this one has its own spec.
+//! A `Discovery` of type Kubernetes.
 
 use std::ops::RangeInclusive;
 

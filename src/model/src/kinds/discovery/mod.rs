@@ -13,7 +13,7 @@ pub(crate) mod spec;
 use serde_json::Value;
 
 use self::docker::DockerSpec;
-use self::eureka::EurekaSpec;
+
 use self::kubernetes::KubernetesSpec;
 use self::spec::{DiscoverySpec, RouteTemplate};
 use super::columns::{Column, names, or_dash};
@@ -47,12 +47,7 @@ pub(super) static KIND: KindInfo = KindInfo {
             )
         }),
     ],
-    validate: |spec| match parse_kubernetes(spec) {
-        Some(parsed) => parsed.map(|it| it.warnings),
-        None if let Some(parsed) = parse_eureka(spec) => parsed.map(|parsed| parsed.warnings),
-        None if let Some(parsed) = parse_docker(spec) => parsed.map(|parsed| parsed.warnings),
-        None => parse_discovery(spec).map(|it| it.warnings),
-    },
+    validate: |spec| parse_discovery(spec).map(|parsed| parsed.warnings),
     role: Role::Setting,
     declaration: Declaration::new(fields::spec),
 };
@@ -65,12 +60,6 @@ pub fn parse_kubernetes(
         .then(|| cursor::parse(KIND.spec(), &document.into(), kubernetes::parse))
 }
 
-/// Parses a `Discovery` of type Eureka. Returns `None` for the other types.
-pub fn parse_eureka(document: &Value) -> Option<Result<Parsed<EurekaSpec>, Vec<FieldError>>> {
-    (document["type"] == "Eureka")
-        .then(|| cursor::parse(KIND.spec(), &document.into(), eureka::parse))
-}
-
 /// Parses a `Discovery` of type Docker. Returns `None` for the other types.
 pub fn parse_docker(document: &Value) -> Option<Result<Parsed<DockerSpec>, Vec<FieldError>>> {
     (document["type"] == "Docker")
@@ -80,17 +69,10 @@ pub fn parse_docker(document: &Value) -> Option<Result<Parsed<DockerSpec>, Vec<F
 /// Returns the `routes` of a stored `Discovery` of any type.
 pub fn route_template_of(spec: &[u8]) -> Option<RouteTemplate> {
     let document: Value = serde_json::from_slice(spec).ok()?;
-    let Some(eureka) = parse_eureka(&document) else {
-        return parse_discovery(&document).ok()?.spec.routes;
-    };
-    let mut template = eureka.ok()?.spec.routes?;
-    if let Some(service) = document.pointer("/routes/service") {
-        template.service = service.clone();
-    }
-    Some(template)
+    parse_discovery(&document).ok()?.spec.routes
 }
 
-/// Parses a `Discovery` of any type but Kubernetes, Eureka and Docker, or returns up to 64 errors.
+/// Parses a `Discovery` spec, or returns up to 64 errors.
 pub fn parse_discovery(document: &Value) -> Result<Parsed<DiscoverySpec>, Vec<FieldError>> {
     let mut parsed = cursor::parse(KIND.spec(), &document.into(), parse::discovery)?;
     if let Some(template) = &mut parsed.spec.routes

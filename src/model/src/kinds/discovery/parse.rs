@@ -60,6 +60,30 @@ pub(super) const RECORDS: [(&str, bool); 2] = [("Auto", false), ("SRV", true)];
 
 /// Parses a `Discovery` spec.
 pub(crate) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<DiscoverySpec> {
+    let only = |registry| DiscoverySpec {
+        registry,
+        guard: DropGuard::DEFAULT,
+        routes: None,
+    };
+    let name = cursor.peek("type");
+    let name = name
+        .as_ref()
+        .and_then(|field| field.string(&mut Report::default()));
+    match name {
+        Some("Eureka") => super::eureka::parse(cursor, report),
+        Some("Docker") => super::docker::parse(cursor, report)
+            .map(Registry::Docker)
+            .map(only),
+        Some("Kubernetes") => super::kubernetes::parse(cursor, report)
+            .map(Box::new)
+            .map(Registry::Kubernetes)
+            .map(only),
+        _ => with_common_fields(cursor, report),
+    }
+}
+
+/// Parses the types whose `guard` and `routes` have the usual rules and defaults.
+fn with_common_fields(cursor: &Cursor<'_>, report: &mut Report) -> Option<DiscoverySpec> {
     let object = cursor.object(report)?;
     let guard = drop_guard(&object.require("guard", report)?, report);
     let registry_type = object.tag(&TYPES, report)?;
@@ -69,13 +93,7 @@ pub(crate) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<Disc
         Type::Etcd => etcd(&object, report).map(Registry::Etcd),
         Type::Nacos => nacos(&object, report).map(Registry::Nacos),
         Type::Dns => dns(&object, report).map(Registry::Dns),
-        Type::Kubernetes | Type::Eureka | Type::Docker => {
-            report.error(
-                "/type",
-                "a `DiscoverySpec` cannot describe Kubernetes, Eureka or Docker",
-            );
-            None
-        }
+        Type::Kubernetes | Type::Eureka | Type::Docker => None,
     };
     if let (Some(Some(_)), Some(Registry::Etcd(Etcd { prefix, .. }))) = (&routes, &registry)
         && prefix.is_empty()
@@ -303,8 +321,7 @@ pub(super) fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option
                  `credentials`",
             );
         }
-        let parsed = service(&spec, report);
-        crate::kinds::service::options::parse(&spec, parsed.as_ref(), report)?;
+        service(&spec, report)?;
     }
     Some(RouteTemplate {
         include: if object.get("include").is_some() {

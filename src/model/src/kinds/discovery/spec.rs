@@ -10,8 +10,8 @@ use hickory_proto::rr::rdata::tsig::TsigAlgorithm;
 use serde_json::Value;
 
 use crate::Name;
-use crate::spec::Secret;
 use crate::spec::ServiceTls;
+use crate::spec::{ApiAccess, DockerSpec, Eureka, KubernetesSpec, Secret};
 
 /// A service registry and the settings for using its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,6 +104,12 @@ pub enum Registry {
     Nacos(Nacos),
     /// DNS names with A, AAAA or SRV records.
     Dns(Dns),
+    /// Netflix Eureka.
+    Eureka(Eureka),
+    /// The API server of a Kubernetes cluster.
+    Kubernetes(Box<KubernetesSpec>),
+    /// The Docker engines of the nodes.
+    Docker(DockerSpec),
 }
 
 /// The addresses of a registry.
@@ -248,6 +254,9 @@ impl Registry {
             Registry::Etcd(_) => "Etcd",
             Registry::Nacos(_) => "Nacos",
             Registry::Dns(_) => "DNS",
+            Registry::Eureka(_) => "Eureka",
+            Registry::Kubernetes(_) => "Kubernetes",
+            Registry::Docker(_) => "Docker",
         }
     }
 
@@ -264,17 +273,31 @@ impl Registry {
                 nacos.login.as_ref().map(|(_, password)| password),
             ),
             Registry::Dns(dns) => ("keySecret", dns.key.as_ref().map(|key| &key.secret)),
+            Registry::Eureka(eureka) => (
+                "password",
+                eureka.login.as_ref().map(|(_, password)| password),
+            ),
+            Registry::Kubernetes(cluster) => match &cluster.access {
+                ApiAccess::Direct(_, token) => ("token", token.as_ref()),
+                _ => ("token", None),
+            },
+            Registry::Docker(_) => ("", None),
         };
         secret.map(|secret| (field, secret)).into_iter()
     }
 
-    /// Returns the registry's addresses, or `None` for DNS.
+    /// Returns the registry's addresses, if it has the field `addresses`.
     pub fn servers(&self) -> Option<&RegistryServers> {
         match self {
             Registry::Consul(consul) => Some(&consul.servers),
             Registry::Etcd(etcd) => Some(&etcd.servers),
             Registry::Nacos(nacos) => Some(&nacos.servers),
-            Registry::Dns(_) => None,
+            Registry::Eureka(eureka) => Some(&eureka.servers),
+            Registry::Kubernetes(cluster) => match &cluster.access {
+                ApiAccess::Direct(servers, _) => Some(servers),
+                _ => None,
+            },
+            Registry::Dns(_) | Registry::Docker(_) => None,
         }
     }
 }

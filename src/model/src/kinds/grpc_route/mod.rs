@@ -5,7 +5,6 @@ mod parse;
 
 use serde_json::Value;
 
-use super::route::options::RouteSettings;
 use super::route::spec::RouteSpec;
 use super::{Declaration, KindInfo, Role, route};
 use crate::limits::GRPC_LEVEL;
@@ -26,7 +25,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     validate: |spec| parse_grpc_route(spec).map(|parsed| parsed.warnings),
     role: Role::Route {
         read: read_grpc_route,
-        read_all: read_settings,
+
         is_grpc: true,
     },
     declaration: Declaration::new(fields::spec),
@@ -40,9 +39,5 @@ pub fn parse_grpc_route(document: &Value) -> Result<Parsed<RouteSpec>, Vec<Field
 
 /// Parses a `GRPCRoute` spec like [`parse_grpc_route`], but from a borrowed document.
 pub fn read_grpc_route(document: &Document<'_>) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
-    read_settings(document).map(|parsed| parsed.map(|it| it.spec))
-}
-
-fn read_settings(document: &Document<'_>) -> Result<Parsed<RouteSettings>, Vec<FieldError>> {
     cursor::parse(KIND.spec(), document, parse::grpc_route)
 }

@@ -9,16 +9,16 @@ use std::sync::Arc;
 
 use super::fields::FILTERS;
 use crate::kinds::route::parse::{
-    SeenInRoute, backend_refs, filters, matches, rule_matches, rule_name, spec_of,
+    SeenInRoute, backend_refs, bypasses, filters, matches, rule_matches, rule_name, spec_of,
 };
 use crate::kinds::route::session;
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::spec::Pattern;
-use crate::spec::{Filter, PathMatch, PathMatchType, RouteMatch, RouteSettings, Rule};
+use crate::spec::{Filter, PathMatch, PathMatchType, RouteMatch, RouteSpec, Rule};
 
 /// Parses a `GRPCRoute` spec.
-pub(crate) fn grpc_route(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSettings> {
+pub(crate) fn grpc_route(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSpec> {
     spec_of(cursor, rule, report)
 }
 
@@ -33,13 +33,12 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
         seen,
         report,
     );
-    let (mut filters, mut options) = if has_known_filters(&object, report) {
+    let mut filters = if has_known_filters(&object, report) {
         filters::of_rule(&object, None, report)
     } else {
-        Default::default()
+        Vec::new()
     };
-    options.bypasses = object.each("bypasses", Cursor::name, report);
-    seen.keep(options);
+    filters.extend(bypasses(&object, report));
     let backends = object.list("backendRefs", report);
     if backends.is_empty() && !seen.may_respond(&filters) {
         report.warn(

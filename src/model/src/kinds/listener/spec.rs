@@ -54,9 +54,9 @@ impl StreamMode {
     /// Returns the kind of the listener's routes.
     pub fn route_kind(self) -> Kind {
         match self {
-            StreamMode::Tcp => Kind::TCP_ROUTE,
-            StreamMode::Passthrough | StreamMode::Terminate => Kind::TLS_ROUTE,
-            StreamMode::Udp => Kind::UDP_ROUTE,
+            StreamMode::Tcp => Kind::TcpRoute,
+            StreamMode::Passthrough | StreamMode::Terminate => Kind::TlsRoute,
+            StreamMode::Udp => Kind::UdpRoute,
         }
     }
 }
@@ -70,7 +70,7 @@ pub enum CrlSource {
     File(std::path::PathBuf),
 }
 
-/// The settings of a listener that the released configuration types lack.
+/// The settings that a listener in a node's file has in common with a `Listener` resource.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListenerRole {
     /// The handling of connections, or `None` for HTTP and HTTPS.

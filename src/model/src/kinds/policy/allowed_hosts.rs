@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::login::Login;
 use crate::limits::NAMESPACE_LEVEL;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
@@ -69,14 +68,10 @@ impl AllowedHosts {
     }
 
     /// Gives the issuers of a policy their own sources, so that they share no keys with other policies.
-    pub(super) fn separate(
-        &self,
-        namespace: &str,
-        spec: &mut PolicySpec,
-        login: Option<&mut Login>,
-    ) {
+    pub(super) fn separate(&self, spec: &mut PolicySpec) {
+        let namespace = spec.namespace.as_deref().unwrap_or_default();
         let mut methods = Vec::from_iter(spec.authentication.iter_mut().flat_map(|it| &mut it.jwt));
-        if let Some(login) = login {
+        if let Some(login) = &mut spec.login {
             login.allowed_hosts = Some(self.clone());
             methods.extend(login.tenants.values_mut().chain([&mut login.tokens]));
         }

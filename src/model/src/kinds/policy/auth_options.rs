@@ -12,6 +12,7 @@ use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach, Type};
 use crate::spec::Document;
+use crate::spec::ExternalAuth;
 
 const STYLES: [(&str, AuthStyle); 3] = [
     ("Forward", AuthStyle::Forward),
@@ -39,17 +40,6 @@ pub enum AuthStyle {
     Nginx,
     /// The service gets only the listed headers, and only 200 allows a request.
     GatewayApi,
-}
-
-/// The settings that the released `ExternalAuth` lacks.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ExternalAuthOptions {
-    /// The conventions of the service.
-    pub style: AuthStyle,
-    /// The URL to which a 401 is redirected, with placeholders.
-    pub sign_in_url: Option<String>,
-    /// The headers for the service, with placeholders. An empty value removes the header.
-    pub headers: Vec<(HeaderName, String)>,
 }
 
 /// Returns true if a URL has a placeholder that [`INGRESS_LEVEL`] lacks.
@@ -125,7 +115,8 @@ fn header((name, text): (String, String)) -> Result<(HeaderName, String), String
     }
 }
 
-pub(super) fn parse(section: &Cursor<'_>, report: &mut Report) -> ExternalAuthOptions {
+/// Adds the fields of this module to `auth`. Their errors are also reported if the section is invalid.
+pub(super) fn parse(section: &Cursor<'_>, auth: Option<&mut ExternalAuth>, report: &mut Report) {
     let url = |text: &str| {
         // A start from the request's path would let a link choose the site. `?` stands for such a value.
         let example = RequestParts::example().fill(&text.replace("{&query}", "?"));
@@ -148,14 +139,15 @@ pub(super) fn parse(section: &Cursor<'_>, report: &mut Report) -> ExternalAuthOp
         let texts = field.texts(report).into_iter().flatten();
         headers.extend(texts.filter_map(|it| field.check(report, header(it))));
     }
-    ExternalAuthOptions {
-        headers,
-        style: section
-            .peek("style")
-            .and_then(|it| it.choice(&STYLES, report))
-            .unwrap_or_default(),
-        sign_in_url: section
-            .peek("signInUrl")
-            .and_then(|it| it.read(url, report)),
+    let style = section
+        .peek("style")
+        .and_then(|field| field.choice(&STYLES, report));
+    let sign_in_url = section
+        .peek("signInUrl")
+        .and_then(|field| field.read(url, report));
+    if let Some(auth) = auth {
+        auth.headers = headers;
+        auth.style = style.unwrap_or_default();
+        auth.sign_in_url = sign_in_url;
     }
 }

@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 
-use crate::spec::{Login, PolicyOptions, PolicySpec, QuotaSettings, Script, TokenMethods};
+use crate::spec::{PolicySpec, QuotaSettings};
 
 /// A section that can refuse a request. The variants are in the order of evaluation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,15 +23,6 @@ pub enum Guard {
     Script,
 }
 
-/// All sections of one policy.
-#[derive(Debug, Clone, Copy)]
-pub struct Sections<'p> {
-    /// The older sections.
-    pub spec: &'p PolicySpec,
-    /// The later sections, if there are any.
-    pub options: Option<&'p PolicyOptions>,
-}
-
 impl Guard {
     /// All guards, in the order of evaluation.
     pub const ALL: [Guard; 7] = [
@@ -45,57 +36,55 @@ impl Guard {
     ];
 }
 
-impl<'p> Sections<'p> {
+impl PolicySpec {
     /// Returns the status with which a section refuses, or `None` if the policy lacks it. A service or
     /// a script can choose another status.
-    pub fn status(self, guard: Guard) -> Option<StatusCode> {
-        let spec = self.spec;
+    pub fn status(&self, guard: Guard) -> Option<StatusCode> {
         let forbidden = Some(StatusCode::FORBIDDEN);
         match guard {
-            Guard::Addresses => spec.addresses.as_ref().and(forbidden),
-            Guard::Respond => Some(spec.respond.as_ref()?.status_code),
-            Guard::RateLimit => (spec.rate_limit.is_some() || self.quota().is_some())
+            Guard::Addresses => self.addresses.as_ref().and(forbidden),
+            Guard::Respond => Some(self.respond.as_ref()?.status_code),
+            Guard::RateLimit => (self.rate_limit.is_some() || self.enforced_quota().is_some())
                 .then_some(StatusCode::TOO_MANY_REQUESTS),
             Guard::Authentication => {
-                let methods = spec.authentication.as_ref()?;
+                let methods = self.authentication.as_ref()?;
                 let has_challenge = methods.api_key.is_some()
                     || methods.basic.is_some()
                     || !methods.jwt.is_empty()
-                    || self.login().is_some();
+                    || self.login.is_some();
                 has_challenge
                     .then_some(StatusCode::UNAUTHORIZED)
                     .or(forbidden)
             }
-            Guard::ExternalAuth => spec.external_auth.as_ref().and(forbidden),
-            Guard::Access => spec.access.as_ref().and(forbidden),
-            Guard::Script => self.script().and(forbidden),
+            Guard::ExternalAuth => self.external_auth.as_ref().and(forbidden),
+            Guard::Access => self.access.as_ref().and(forbidden),
+            Guard::Script => self.script.as_ref().and(forbidden),
         }
     }
 
     /// Returns true if any section can end a request.
-    pub fn has_guard(self) -> bool {
+    pub fn has_guard(&self) -> bool {
         Guard::ALL
             .into_iter()
             .any(|guard| self.status(guard).is_some())
     }
 
     /// Returns true if other spellings of a path may get around the policy, because it only has a harmless response.
-    pub fn hides_nothing(self) -> bool {
-        self.options.is_some_and(|options| options.hides_nothing)
+    pub fn hides_nothing(&self) -> bool {
+        self.hides_nothing
             && Guard::ALL
                 .into_iter()
                 .all(|guard| guard == Guard::Respond || self.status(guard).is_none())
     }
 
     /// Returns true if the policy has this section, and its settings keep some clients out.
-    pub fn protects(self, guard: Guard) -> bool {
-        let spec = self.spec;
+    pub fn protects(&self, guard: Guard) -> bool {
         match guard {
-            Guard::Addresses => spec
+            Guard::Addresses => self
                 .addresses
                 .as_ref()
                 .is_some_and(|rules| rules.allow.is_some() || !rules.deny.is_empty()),
-            Guard::Authentication => spec
+            Guard::Authentication => self
                 .authentication
                 .as_ref()
                 .is_some_and(|methods| !methods.anonymous),
@@ -104,53 +93,35 @@ impl<'p> Sections<'p> {
     }
 
     /// Returns true if all guards of both policies have the same settings.
-    pub fn guards_like(self, other: Sections<'_>) -> bool {
+    pub fn guards_like(&self, other: &PolicySpec) -> bool {
         Guard::ALL
             .into_iter()
             .all(|guard| self.has_same(other, guard))
     }
 
     /// Returns true if one guard has the same settings in both policies.
-    pub fn has_same(self, other: Sections<'_>, guard: Guard) -> bool {
+    pub fn has_same(&self, other: &PolicySpec, guard: Guard) -> bool {
         match guard {
-            Guard::Addresses => self.spec.addresses == other.spec.addresses,
-            Guard::Respond => self.spec.respond == other.spec.respond,
+            Guard::Addresses => self.addresses == other.addresses,
+            Guard::Respond => self.respond == other.respond,
             Guard::RateLimit => {
-                self.spec.rate_limit == other.spec.rate_limit && self.quota() == other.quota()
+                self.rate_limit == other.rate_limit
+                    && self.enforced_quota() == other.enforced_quota()
             }
             Guard::Authentication => {
-                self.spec.authentication == other.spec.authentication
-                    && self.login() == other.login()
-                    && self.tokens() == other.tokens()
+                self.authentication == other.authentication
+                    && self.login == other.login
+                    && self.tokens == other.tokens
             }
-            Guard::ExternalAuth => self.spec.external_auth == other.spec.external_auth,
-            Guard::Access => self.spec.access == other.spec.access,
-            Guard::Script => self.script() == other.script(),
+            Guard::ExternalAuth => self.external_auth == other.external_auth,
+            Guard::Access => self.access == other.access,
+            Guard::Script => self.script == other.script,
         }
     }
 
     /// Returns the section `quota`, if it can refuse requests.
-    pub fn quota(self) -> Option<&'p QuotaSettings> {
-        self.options?
-            .quota
-            .as_deref()
-            .filter(|quota| quota.can_refuse())
-    }
-
-    /// Returns the section `authentication.oidc`.
-    pub fn login(self) -> Option<&'p Login> {
-        self.options?.login.as_ref()
-    }
-
-    /// Returns the sections `authentication.consumerJwt` and `authentication.introspection`.
-    pub fn tokens(self) -> &'p TokenMethods {
-        self.options
-            .map_or(TokenMethods::NONE, |options| &options.tokens)
-    }
-
-    /// Returns the section `script`.
-    pub fn script(self) -> Option<&'p Script> {
-        self.options?.script.as_deref()
+    pub fn enforced_quota(&self) -> Option<&QuotaSettings> {
+        self.quota.as_deref().filter(|quota| quota.can_refuse())
     }
 }
 

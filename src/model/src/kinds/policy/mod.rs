@@ -26,7 +26,6 @@ pub(crate) mod token_methods;
 
 use serde_json::{Map, Value};
 
-use self::modifiers::PolicyOptions;
 use self::spec::PolicySpec;
 use super::columns::{Column, joined, names, off, or_dash};
 use super::{Declaration, KindInfo, Role};
@@ -55,23 +54,10 @@ pub(super) static KIND: KindInfo = KindInfo {
 
 /// Parses a `Policy` spec, or returns up to 64 errors.
 pub fn parse_policy(document: &Value) -> Result<Parsed<PolicySpec>, Vec<FieldError>> {
-    parse_policy_settings(document).map(|parsed| parsed.map(|(spec, _)| spec))
-}
-
-/// Works like [`parse_policy`], and also returns the sections that [`PolicySpec`] lacks.
-pub fn parse_policy_settings(
-    document: &Value,
-) -> Result<Parsed<(PolicySpec, PolicyOptions)>, Vec<FieldError>> {
     cursor::parse(KIND.spec(), &document.into(), |cursor, report| {
         let spec = parse::policy(cursor, report);
-        let access = spec.as_ref().and_then(|spec| spec.access.as_deref());
-        let modifiers = modifiers::parse(cursor, access.unwrap_or_default(), report);
-        let (mut spec, mut modifiers) = spec.zip(modifiers)?;
-        if let Some(hosts) = &modifiers.allowed_hosts {
-            let namespace = modifiers.namespace.as_deref().unwrap_or_default();
-            hosts.separate(namespace, &mut spec, modifiers.login.as_mut());
-        }
-        Some((spec, modifiers))
+        let is_valid = spec.is_some();
+        modifiers::parse(cursor, spec.unwrap_or_default(), report).filter(|_| is_valid)
     })
 }
 

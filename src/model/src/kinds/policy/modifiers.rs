@@ -1,19 +1,17 @@
-//! The later sections of a `Policy`, such as those that change headers as the filters of the same names do.
+//! Parses the sections of a `Policy` that have their own modules, and its header modifiers and limits.
 
 use std::sync::Arc;
 
-use http::HeaderName;
-
-use super::allowed_hosts::{self, AllowedHosts};
-use super::auth_options::{self, ExternalAuthOptions};
+use super::allowed_hosts;
+use super::auth_options;
 use super::bearer;
-use super::cache::{self, CacheSettings};
-use super::login::{self, Login};
-use super::place::{self, Place};
-use super::quota::{self, QuotaSettings};
-use super::script::{self, Script};
-use super::telemetry::{self, Telemetry};
-use super::token_methods::{self, TokenMethods};
+use super::cache;
+use super::login;
+use super::place;
+use super::quota;
+use super::script;
+use super::telemetry;
+use super::token_methods;
 use crate::kinds::route::fields::modifier as modifier_fields;
 use crate::kinds::route::parse::edits::{edit_fields, edits};
 use crate::kinds::route::parse::filters::modifier;
@@ -22,44 +20,7 @@ use crate::managed::ManagedBy;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach, Type};
-use crate::spec::{AccessRule, Filter, HeaderEdits};
-
-/// The later settings of a policy, such as its header modifiers, script and cache.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PolicyOptions {
-    /// The modifiers, as filters.
-    pub filters: Vec<Filter>,
-    /// The edits of the response modifier.
-    pub edits: HeaderEdits,
-    /// The later fields of `externalAuth`.
-    pub auth: ExternalAuthOptions,
-    /// The field `authentication.oidc`.
-    pub login: Option<Login>,
-    /// The fields `authentication.consumerJwt` and `authentication.introspection`.
-    pub tokens: TokenMethods,
-    /// The section `script`.
-    pub script: Option<Arc<Script>>,
-    /// The section `cache`.
-    pub cache: Option<Arc<CacheSettings>>,
-    /// The section `quota`.
-    pub quota: Option<Arc<QuotaSettings>>,
-    /// The section `telemetry`.
-    pub telemetry: Option<Telemetry>,
-    /// The field `appliesTo`.
-    pub place: Option<Place>,
-    /// The field `limits.maxRequestBody`.
-    pub body_bytes_max: Option<u64>,
-    /// The field `authentication.allowedHosts`.
-    pub allowed_hosts: Option<AllowedHosts>,
-    /// The [prefix](ManagedBy::confinement) of the namespace to which the policy's callers are confined.
-    pub namespace: Option<Arc<str>>,
-    /// The field `authentication.apiKey.headers`.
-    pub key_headers: Vec<HeaderName>,
-    /// The field `respond.hidesNothing`.
-    pub hides_nothing: bool,
-    /// The scopes of `authentication.resourceMetadata`, if the policy has that field.
-    pub published_scopes: Option<Vec<String>>,
-}
+use crate::spec::{Filter, PolicySpec};
 
 pub(super) fn limits_field() -> Field {
     let doc = "The maximum size of a request's body. It can only lower the limit of the rule or \
@@ -98,37 +59,35 @@ pub(super) fn response_field() -> Field {
     .since(APPLICATIONS_LEVEL)
 }
 
+/// Adds these sections to `spec`.
 pub(super) fn parse(
     policy: &Cursor<'_>,
-    access: &[AccessRule],
+    mut spec: PolicySpec,
     report: &mut Report,
-) -> Option<PolicyOptions> {
-    let mut modifiers = PolicyOptions::default();
+) -> Option<PolicySpec> {
     if let Some(field) = policy.peek("requestHeaderModifier") {
         let parsed = modifier(&field, true, None, report);
-        modifiers
-            .filters
+        spec.filters
             .extend(parsed.map(Filter::RequestHeaderModifier));
     }
     if let Some(field) = policy.peek("responseHeaderModifier") {
         let parsed = modifier(&field, false, None, report);
-        modifiers
-            .filters
+        spec.filters
             .extend(parsed.map(Filter::ResponseHeaderModifier));
-        modifiers.edits = edits(&field, report);
+        spec.edits = edits(&field, report);
     }
     if let Some(field) = policy.peek("externalAuth") {
-        modifiers.auth = auth_options::parse(&field, report);
+        auth_options::parse(&field, spec.external_auth.as_deref_mut(), report);
     }
-    modifiers.body_bytes_max = policy.peek("limits").and_then(|it| body_limit(&it, report));
-    modifiers.hides_nothing = policy
+    spec.body_bytes_max = policy.peek("limits").and_then(|it| body_limit(&it, report));
+    spec.hides_nothing = policy
         .peek("respond")
         .and_then(|section| section.peek("hidesNothing")?.boolean(report))
         == Some(true);
     if let Some(status) = policy
         .peek("respond")
         .and_then(|section| section.peek("statusCode"))
-        && modifiers.hides_nothing
+        && spec.hides_nothing
         && status.text().starts_with('4')
     {
         report.warn(
@@ -136,50 +95,51 @@ pub(super) fn parse(
             "refuses a path, but `hidesNothing` lets its other spellings pass",
         );
     }
-    modifiers.place = policy
+    spec.place = policy
         .peek("appliesTo")
         .and_then(|field| place::parse(&field, report));
     if let Some(methods) = policy.peek("authentication") {
-        // The parser of the older fields reports the errors of the headers and of the tokens.
+        // The parser of `authentication` has reported the errors of the headers and of the tokens.
         let headers = methods
             .peek("apiKey")
             .and_then(|method| bearer::key_headers(&method, &mut Report::default()));
-        modifiers.key_headers = headers.unwrap_or_default();
-        modifiers.tokens = token_methods::parse(&methods, &mut Report::default()).0;
-        modifiers.published_scopes = bearer::published_scopes(&methods, report);
+        spec.key_headers = headers.unwrap_or_default();
+        spec.tokens = token_methods::parse(&methods, &mut Report::default()).0;
+        spec.published_scopes = bearer::published_scopes(&methods, report);
     }
     let hosts = policy
         .peek("authentication")
         .and_then(|it| it.peek("allowedHosts"));
-    modifiers.allowed_hosts = hosts.and_then(|field| allowed_hosts::parse(&field, report));
+    spec.allowed_hosts = hosts.and_then(|field| allowed_hosts::parse(&field, report));
     let owner = policy
         .peek("managedBy")
         .and_then(|it| serde_json::from_str(&it.text()).ok());
-    modifiers.namespace = owner.and_then(|it: ManagedBy| it.confinement());
+    spec.namespace = owner.and_then(|it: ManagedBy| it.confinement());
     let login = policy.peek("authentication").and_then(|it| it.peek("oidc"));
+    let access = spec.access.as_deref().unwrap_or_default();
     let login = login.map(|field| login::parse(&field, access, report));
-    modifiers.cache = policy
+    spec.cache = policy
         .peek("cache")
         .and_then(|field| cache::parse(&field, report).map(Arc::new));
-    modifiers.telemetry = policy
+    spec.telemetry = policy
         .peek("telemetry")
         .and_then(|field| telemetry::parse(&field, report));
     if let Some(field) = policy.peek("quota") {
-        modifiers.quota = Some(Arc::new(quota::parse(&field, report)?));
+        spec.quota = Some(Arc::new(quota::parse(&field, report)?));
     }
     if let Some(field) = policy.peek("script") {
-        modifiers.script = Some(Arc::new(script::parse(&field, report)?));
+        spec.script = Some(Arc::new(script::parse(&field, report)?));
     }
     if let Some(login) = login {
-        let login = modifiers.login.insert(login?);
+        let login = spec.login.insert(Box::new(login?));
         // A session must keep the claim that names its caller.
-        let claim = modifiers
-            .quota
-            .as_ref()
-            .and_then(|quota| quota.claim.as_ref());
+        let claim = spec.quota.as_ref().and_then(|quota| quota.claim.as_ref());
         login
             .claims
             .extend(claim.map(|claim| login::top_level(&claim.0)));
     }
-    Some(modifiers)
+    if let Some(hosts) = spec.allowed_hosts.clone() {
+        hosts.separate(&mut spec);
+    }
+    Some(spec)
 }

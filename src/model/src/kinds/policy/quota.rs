@@ -100,7 +100,7 @@ pub(super) fn field() -> Field {
     let limit = || {
         field(
             "limit",
-            Type::COUNT,
+            Type::Count,
             "The amount for each caller and period. Without it, the usage is only counted.",
         )
     };

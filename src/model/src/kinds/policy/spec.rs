@@ -9,6 +9,10 @@ use http::{HeaderName, HeaderValue, Method, StatusCode};
 
 use crate::Name;
 use crate::spec::{
+    AllowedHosts, AuthStyle, CacheSettings, HeaderEdits, Login, Place, QuotaSettings, Script,
+    Telemetry, TokenMethods,
+};
+use crate::spec::{
     ClaimPath, Compression, Cors, ErrorPage, Filter, JwtMethod, Networks, RouteSpec,
 };
 
@@ -16,7 +20,7 @@ use crate::spec::{
 pub const ALL_LISTENERS: &str = "*";
 
 /// A named set of policy sections. Absent sections have no effect.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PolicySpec {
     /// Whether the policy is active. A disabled policy applies nowhere.
     pub enabled: bool,
@@ -43,6 +47,36 @@ pub struct PolicySpec {
     pub compression: Option<Arc<Compression>>,
     /// The bodies of error responses.
     pub error_pages: Box<[Arc<ErrorPage>]>,
+    /// The header modifiers, as filters.
+    pub filters: Vec<Filter>,
+    /// The edits of the response modifier.
+    pub edits: HeaderEdits,
+    /// The field `authentication.oidc`.
+    pub login: Option<Box<Login>>,
+    /// The fields `authentication.consumerJwt` and `authentication.introspection`.
+    pub tokens: TokenMethods,
+    /// The section `script`.
+    pub script: Option<Arc<Script>>,
+    /// The section `cache`.
+    pub cache: Option<Arc<CacheSettings>>,
+    /// The section `quota`.
+    pub quota: Option<Arc<QuotaSettings>>,
+    /// The section `telemetry`.
+    pub telemetry: Option<Telemetry>,
+    /// The field `appliesTo`.
+    pub place: Option<Place>,
+    /// The field `limits.maxRequestBody`.
+    pub body_bytes_max: Option<u64>,
+    /// The field `authentication.allowedHosts`.
+    pub allowed_hosts: Option<AllowedHosts>,
+    /// The [prefix](crate::managed::ManagedBy::confinement) of the namespace to which the policy's callers are confined.
+    pub namespace: Option<Arc<str>>,
+    /// The field `authentication.apiKey.headers`.
+    pub key_headers: Vec<HeaderName>,
+    /// The field `respond.hidesNothing`.
+    pub hides_nothing: bool,
+    /// The scopes of `authentication.resourceMetadata`, if the policy has that field.
+    pub published_scopes: Option<Vec<String>>,
 }
 
 /// A reference to a policy from a rule, a route or a service.
@@ -202,6 +236,12 @@ pub struct ExternalAuth {
     pub allowed_response_headers: Box<[HeaderName]>,
     /// The time limit for the whole exchange.
     pub timeout: Duration,
+    /// The conventions of the service.
+    pub style: AuthStyle,
+    /// The URL to which a 401 is redirected, with placeholders.
+    pub sign_in_url: Option<String>,
+    /// The headers for the service, with placeholders. An empty value removes the header.
+    pub headers: Vec<(HeaderName, String)>,
 }
 
 /// A rule that allows a request if all its non-empty conditions are met.
@@ -269,6 +309,11 @@ impl RouteSpec {
 }
 
 impl PolicySpec {
+    /// Returns true if the policy has a header modifier, a script or a cache.
+    pub fn shapes_messages(&self) -> bool {
+        !self.filters.is_empty() || self.script.is_some() || self.cache.is_some()
+    }
+
     /// Returns true if the policy is attached to the listener with this name.
     pub fn holds_for_listener(&self, listener: &str) -> bool {
         self.listeners

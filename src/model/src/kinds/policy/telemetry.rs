@@ -211,12 +211,12 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::spec::parse_policy_settings;
+    use crate::spec::parse_policy;
 
     fn parsed(section: Value) -> Result<Telemetry, String> {
-        let parsed = parse_policy_settings(&json!({"telemetry": section}));
-        let options = parsed.map_err(|errors| errors[0].message.clone())?.spec.1;
-        Ok(options.telemetry.unwrap())
+        let parsed = parse_policy(&json!({"telemetry": section}));
+        let spec = parsed.map_err(|errors| errors[0].message.clone())?.spec;
+        Ok(spec.telemetry.unwrap())
     }
 
     #[test]

@@ -2,12 +2,12 @@
 //! and most of its fields.
 
 pub(crate) mod cors;
+pub(crate) mod edits;
 pub(super) mod fields;
 pub(crate) mod go_syntax;
 pub(crate) mod literal_start;
 mod match_fields;
 pub(crate) mod mirror;
-pub(crate) mod options;
 pub(crate) mod parse;
 pub(crate) mod pattern;
 pub(crate) mod session;
@@ -19,7 +19,6 @@ pub(crate) mod variable;
 use itertools::Itertools as _;
 use serde_json::Value;
 
-use self::options::RouteSettings;
 use self::spec::RouteSpec;
 use super::columns::{Column, elements, joined, names, or_dash};
 use super::{Declaration, KindInfo, Role};
@@ -40,7 +39,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     validate: |spec| parse_route(spec).map(|parsed| parsed.warnings),
     role: Role::Route {
         read: read_route,
-        read_all: read_settings,
+
         is_grpc: false,
     },
     declaration: Declaration::new(fields::spec),
@@ -64,10 +63,6 @@ pub fn parse_route(document: &Value) -> Result<Parsed<RouteSpec>, Vec<FieldError
 
 /// Parses a `Route` spec like [`parse_route`], but from a borrowed document.
 pub fn read_route(document: &Document<'_>) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
-    read_settings(document).map(|parsed| parsed.map(|it| it.spec))
-}
-
-fn read_settings(document: &Document<'_>) -> Result<Parsed<RouteSettings>, Vec<FieldError>> {
     cursor::parse(KIND.spec(), document, parse::route)
 }
 

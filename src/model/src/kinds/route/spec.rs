@@ -16,10 +16,12 @@ use smol_str::SmolStr;
 
 use crate::Name;
 use crate::refusal::is_refusal;
+use crate::request_text::UrlTemplate;
 use crate::spec::Cors;
 use crate::spec::Pattern;
 use crate::spec::PolicyRef;
 use crate::spec::RequestMirror;
+use crate::spec::{HeaderEdits, QueryModifier};
 use crate::spec::{HeaderTemplate, SessionPersistence};
 
 /// A parsed route, ready to be served.
@@ -81,6 +83,67 @@ impl Rule {
     /// Returns the rule's timeouts, which are all disabled by default.
     pub fn timeouts(&self) -> Timeouts {
         self.timeouts.as_deref().copied().unwrap_or_default()
+    }
+
+    /// Returns the filter `QueryModifier`.
+    pub fn query_modifier(&self) -> Option<&QueryModifier> {
+        self.filters.iter().find_map(|filter| match filter {
+            Filter::QueryModifier(modifier) => Some(&**modifier),
+            _ => None,
+        })
+    }
+
+    /// Returns the edits of the filter `ResponseHeaderModifier`.
+    pub fn edits(&self) -> Option<&HeaderEdits> {
+        self.filters.iter().find_map(|filter| match filter {
+            Filter::ResponseHeaderModifier(modifier) => modifier.edits.as_deref(),
+            _ => None,
+        })
+    }
+
+    /// Returns the `url` of the filter `RequestRedirect`.
+    pub fn redirect_url(&self) -> Option<&UrlTemplate> {
+        self.filters.iter().find_map(|filter| match filter {
+            Filter::RequestRedirect(redirect) => redirect.url.as_deref(),
+            _ => None,
+        })
+    }
+
+    /// Returns the index that a match has in the document.
+    pub fn written_index(&self, index: u16) -> u16 {
+        let listed = self.filters.iter().find_map(|filter| match filter {
+            Filter::WrittenIndexes(all) => all.get(usize::from(index)),
+            _ => None,
+        });
+        listed.copied().unwrap_or(index)
+    }
+
+    /// Returns true if requests that pass the rule's policies get 404.
+    pub fn is_not_found(&self) -> bool {
+        self.filters
+            .iter()
+            .any(|filter| matches!(filter, Filter::NotFound))
+    }
+
+    /// Returns true if the backend receives the path as the client sent it.
+    pub fn preserves_path(&self) -> bool {
+        self.filters
+            .iter()
+            .any(|filter| matches!(filter, Filter::PreservePath { .. }))
+    }
+
+    /// Returns true if a preserved path may have dot segments and backslashes.
+    pub fn has_literal_path(&self) -> bool {
+        self.filters
+            .iter()
+            .any(|filter| matches!(filter, Filter::PreservePath { is_literal: true }))
+    }
+
+    /// Returns true if the rule states that its requests are meant to get around `policy`.
+    pub fn bypasses(&self, policy: &Name) -> bool {
+        self.filters
+            .iter()
+            .any(|filter| matches!(filter, Filter::Bypasses(names) if names.contains(policy)))
     }
 
     /// Returns the settings that keep a client on one endpoint.
@@ -261,9 +324,22 @@ pub enum Filter {
     RequestMirror(RequestMirror),
     /// Applies a policy to the rule, or disables one. May be repeated.
     Policy(PolicyRef),
-    /// The rule's `sessionPersistence`. It follows the written filters, because a field would enlarge
-    /// every rule.
+    /// Changes the query.
+    QueryModifier(Box<QueryModifier>),
+    /// The rule's `sessionPersistence`. It follows the written filters, as do the variants below, because a
+    /// field would enlarge every rule.
     SessionPersistence(Box<SessionPersistence>),
+    /// The rule's `notFound`: requests that pass the policies get 404.
+    NotFound,
+    /// The rule's `preservePath`: the backend receives the path as the client sent it.
+    PreservePath {
+        /// Whether that path may have dot segments and backslashes.
+        is_literal: bool,
+    },
+    /// The policies whose holes and losses through this rule are intended.
+    Bypasses(Box<[Name]>),
+    /// The index in the document of each match, if one has several `methods`.
+    WrittenIndexes(Box<[u16]>),
 }
 
 /// Header changes, applied in the order set, add, remove. Each name occurs in at most one list.
@@ -277,6 +353,8 @@ pub struct HeaderModifier {
     pub remove: Vec<HeaderName>,
     /// Headers whose values are computed for each request.
     pub templates: Box<[HeaderTemplate]>,
+    /// The changes within the values of a response's headers.
+    pub edits: Option<Box<HeaderEdits>>,
 }
 
 /// A header name and value.
@@ -311,6 +389,8 @@ pub struct RequestRedirect {
     pub port: Option<u16>,
     /// The status: 301, 302 (default), 303, 307 or 308.
     pub status_code: StatusCode,
+    /// The whole `Location`, in place of its parts.
+    pub url: Option<Box<UrlTemplate>>,
 }
 
 /// A rewrite of the host or path that the backend receives.
@@ -356,6 +436,8 @@ pub struct Timeouts {
     pub request: Option<Duration>,
     /// The time limit for one attempt. Must not exceed `request`, if `request` is set.
     pub backend_request: Option<Duration>,
+    /// The time without a byte after which an exchange or a UDP flow ends, in place of the listener's.
+    pub idle: Option<Duration>,
 }
 
 /// Limits on client requests (a raftgate extension). `None` uses the listener's limit.
@@ -363,6 +445,8 @@ pub struct Timeouts {
 pub struct RuleLimits {
     /// The maximum size of a request body, in bytes.
     pub max_request_body: Option<u64>,
+    /// The number of responses to each datagram, after which a UDP flow ends.
+    pub responses: Option<u32>,
 }
 
 /// The conditions for retrying a request (Gateway API `HTTPRouteRetry`).

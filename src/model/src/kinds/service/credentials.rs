@@ -12,7 +12,7 @@ use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::secret::secret;
 use crate::schema::{Field, Protection, Type};
-use crate::spec::{CheckRequest, Secret, ServiceSpec};
+use crate::spec::{CheckRequest, HealthCheck, Secret, ServiceSpec};
 
 /// The secrets that only a service's endpoints get.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,8 +39,8 @@ impl BackendCredentials {
     }
 
     /// Adds the headers to the service's health check, if they are meant for it.
-    pub fn add_to_check(&self, spec: &mut ServiceSpec) {
-        let checks = spec.health_check.as_mut().filter(|_| self.is_for_check);
+    pub fn add_to_check(&self, checks: &mut Option<Arc<HealthCheck>>) {
+        let checks = checks.as_mut().filter(|_| self.is_for_check);
         if let Some(check) = checks.and_then(|checks| Arc::make_mut(checks).active.as_mut()) {
             let own = self.values().filter_map(|(name, value)| {
                 Some(crate::spec::HeaderValue {

@@ -19,7 +19,6 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use self::options::ServiceOptions;
 use self::registration::Registration;
 use self::spec::{Protocol, ServiceSpec};
 use super::columns::{Column, names, or_dash};
@@ -54,18 +53,7 @@ pub static REGISTRATION: LazyLock<Type> = LazyLock::new(fields::registration);
 
 /// Parses a `Service` spec, or returns up to 64 errors.
 pub fn parse_service(document: &Value) -> Result<Parsed<ServiceSpec>, Vec<FieldError>> {
-    parse_service_settings(document).map(|parsed| parsed.map(|(spec, _)| spec))
-}
-
-/// Works like [`parse_service`], and also returns the fields that [`ServiceSpec`] lacks.
-pub fn parse_service_settings(
-    document: &Value,
-) -> Result<Parsed<(ServiceSpec, ServiceOptions)>, Vec<FieldError>> {
-    cursor::parse(KIND.spec(), &document.into(), |cursor, report| {
-        let spec = parse::service(cursor, report);
-        let options = options::parse(cursor, spec.as_ref(), report);
-        spec.zip(options)
-    })
+    cursor::parse(KIND.spec(), &document.into(), parse::service)
 }
 
 /// Parses an endpoint's registration request, or returns up to 64 errors.

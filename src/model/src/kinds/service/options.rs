@@ -1,11 +1,8 @@
-//! The settings of a service from feature level 21 on, which the released `ServiceSpec` lacks.
-
-use std::collections::BTreeMap;
-use std::time::Duration;
+//! The fields of a service that depend on its protocol, or replace its endpoints with files.
 
 use serde_json::{Map, Value, json};
 
-use super::buffering::{self, Buffering};
+use super::buffering;
 use super::{balancing, credentials, failover};
 use crate::limits::{
     APPLICATIONS_LEVEL, DRAIN_LEVEL, KUBERNETES_LEVEL, LISTENERS_LEVEL, SITES_LEVEL,
@@ -14,7 +11,7 @@ use crate::schema::cursor::{Cursor, Object};
 use crate::schema::document::Document;
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach, Type};
-use crate::spec::{BackendCredentials, Failover, ServiceSpec, Variable};
+use crate::spec::{ServiceSpec, Variable};
 use crate::{Kind, Name};
 
 /// The longest path in a `sockaddr_un`.
@@ -49,43 +46,6 @@ const OF_REQUESTS: [&str; 5] = [
     "credentials",
     "grpcWeb",
 ];
-
-/// The later settings of a service.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ServiceOptions {
-    /// The directory that the service serves in place of endpoints.
-    pub files: Option<Files>,
-    /// Whether `Host` is the address of the chosen endpoint.
-    pub sends_endpoint_host: bool,
-    /// Whether an endpoint is a Unix socket.
-    pub has_sockets: bool,
-    /// Whether the service receives no requests, but only whole connections or flows.
-    pub is_tcp: bool,
-    /// Whether the service receives only the flows of UDP routes.
-    pub is_udp: bool,
-    /// The header with which each connection starts.
-    pub proxy_protocol: Option<ProxyVersion>,
-    /// Whether a connection ends when its endpoint stops getting new ones.
-    pub closes_when_down: bool,
-    /// The hostnames and URIs of which an endpoint's certificate must have one.
-    pub alt_names: Vec<String>,
-    /// The field `fallback`.
-    pub failover: Option<Failover>,
-    /// The field `retryBuffer`.
-    pub kept_bytes_max: Option<usize>,
-    /// The field `credentials`.
-    pub credentials: Option<BackendCredentials>,
-    /// Whether gRPC-Web is translated.
-    pub translates_grpc_web: bool,
-    /// The zones of the fixed endpoints by address, if the service has `preferZone`.
-    pub zones: Option<BTreeMap<String, String>>,
-    /// The field `healthCheck.active.expectedBody`.
-    pub expected_body: Option<String>,
-    /// The field `waitForEndpoint`.
-    pub wait_for_endpoint: Option<Duration>,
-    /// The field `buffering`.
-    pub buffering: Buffering,
-}
 
 /// A version of the PROXY protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,26 +89,6 @@ pub struct FallbackFile {
     pub is_error: bool,
     /// Whether a missing script, image or other asset does not get the file.
     pub skips_assets: bool,
-}
-
-impl ServiceOptions {
-    /// Returns true if an endpoint that registers itself would get secrets without permission.
-    pub fn refuses_registrations(&self) -> bool {
-        self.credentials
-            .as_ref()
-            .is_some_and(|credentials| !credentials.allows_registrations)
-    }
-
-    /// Returns the service that receives the requests which this one cannot serve.
-    pub fn fallback_service(&self) -> Option<&Name> {
-        if let Some(failover) = &self.failover {
-            return Some(&failover.service);
-        }
-        match self.files.as_ref()?.fallback.as_ref()? {
-            Fallback::Service(name) => Some(name),
-            Fallback::File(_) => None,
-        }
-    }
 }
 
 /// Returns the path of an endpoint's address, if that is a Unix socket.
@@ -327,12 +267,13 @@ fn name_service(fallback: &mut Map<String, Value>) {
     }
 }
 
+/// Adds these fields to `spec`. Their errors are also reported if the other fields are invalid.
 pub(crate) fn parse(
     cursor: &Cursor<'_>,
-    spec: Option<&ServiceSpec>,
+    spec: Option<ServiceSpec>,
     report: &mut Report,
-) -> Option<ServiceOptions> {
-    // The parser of the older fields reports unknown ones.
+) -> Option<ServiceSpec> {
+    // Unknown fields have been reported already.
     let object = cursor.object(&mut Report::default())?;
     let files = object.optional("files", |field| {
         for other in OF_SERVERS
@@ -355,7 +296,7 @@ pub(crate) fn parse(
     let is_tcp = is_udp || protocol == TCP;
     let inapplicable = format!("does not apply to `protocol` {protocol}");
     if is_udp {
-        refuse_for_datagrams(&object, spec, report);
+        refuse_for_datagrams(&object, spec.as_ref(), report);
     }
     let proxy_protocol = object.optional("proxyProtocol", |it| it.choice(&PROXY_VERSIONS, report));
     let (stray, problem) = match is_tcp {
@@ -414,7 +355,8 @@ pub(crate) fn parse(
         );
     }
     let spec = spec?;
-    if credentials.as_ref().is_some_and(|own| own.is_for_check) && !credentials::has_own_check(spec)
+    if credentials.as_ref().is_some_and(|own| own.is_for_check)
+        && !credentials::has_own_check(&spec)
     {
         report.error(
             "/credentials/forHealthCheck",
@@ -464,23 +406,22 @@ pub(crate) fn parse(
             "cannot be combined with a Unix socket",
         );
     }
-    Some(ServiceOptions {
+    Some(ServiceSpec {
         alt_names: alt_names(&object, report).unwrap_or_default(),
-        files: files?,
+        files: files?.map(Box::new),
         sends_endpoint_host: sends_endpoint_host? || credentials.is_some(),
-        failover: failover?,
+        failover: failover?.map(Box::new),
         kept_bytes_max: kept_bytes_max?,
-        credentials,
+        credentials: credentials.map(Box::new),
         translates_grpc_web,
         zones,
         expected_body,
         wait_for_endpoint: wait_for_endpoint?,
         buffering: buffering?.unwrap_or_default(),
-        has_sockets,
-        is_tcp,
-        is_udp,
+
         proxy_protocol: proxy_protocol?,
         closes_when_down: closes_when_down?.unwrap_or_default(),
+        ..spec
     })
 }
 

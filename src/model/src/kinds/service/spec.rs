@@ -1,18 +1,17 @@
 //! The spec of a `Service`: a backend and its endpoints.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::Name;
-use crate::spec::HealthCheck;
-use crate::spec::LoadBalancing;
-use crate::spec::OverloadPolicy;
-use crate::spec::ServiceDiscovery;
-use crate::spec::ServiceTls;
-use crate::spec::Variable;
+use crate::spec::{
+    BackendCredentials, Buffering, Failover, Fallback, Files, HealthCheck, LoadBalancing,
+    OverloadPolicy, ProxyVersion, ServiceDiscovery, ServiceTls, Variable,
+};
 
 /// A parsed service, ready to be served.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServiceSpec {
     /// The static endpoints. If the service has no endpoints at all, its requests get a 503
     /// response.
@@ -33,6 +32,32 @@ pub struct ServiceSpec {
     pub policies: Box<[Name]>,
     /// The balancing settings, or `None` for plain round robin.
     pub load_balancing: Option<Arc<LoadBalancing>>,
+    /// The directory that the service serves in place of endpoints.
+    pub files: Option<Box<Files>>,
+    /// Whether `Host` is the address of the chosen endpoint.
+    pub sends_endpoint_host: bool,
+    /// The header with which each connection starts.
+    pub proxy_protocol: Option<ProxyVersion>,
+    /// Whether a connection ends when its endpoint stops getting new ones.
+    pub closes_when_down: bool,
+    /// The hostnames and URIs of which an endpoint's certificate must have one.
+    pub alt_names: Vec<String>,
+    /// The field `fallback`.
+    pub failover: Option<Box<Failover>>,
+    /// The field `retryBuffer`.
+    pub kept_bytes_max: Option<usize>,
+    /// The field `credentials`.
+    pub credentials: Option<Box<BackendCredentials>>,
+    /// Whether gRPC-Web is translated.
+    pub translates_grpc_web: bool,
+    /// The zones of the fixed endpoints by address, if the service has `preferZone`.
+    pub zones: Option<BTreeMap<String, String>>,
+    /// The field `healthCheck.active.expectedBody`.
+    pub expected_body: Option<String>,
+    /// The field `waitForEndpoint`.
+    pub wait_for_endpoint: Option<Duration>,
+    /// The field `buffering`.
+    pub buffering: Buffering,
 }
 
 /// One address of a service. Addresses are unique within a service.
@@ -68,9 +93,38 @@ pub enum Protocol {
     Https,
     /// HTTP/2 over TLS, negotiated via ALPN (RFC 9113 §3.2).
     H2,
+    /// Whole TCP connections instead of requests. Health checks of type HTTP use HTTP/1.1.
+    Tcp,
+    /// The flows of UDP routes. Health checks use TCP.
+    Udp,
 }
 
 impl ServiceSpec {
+    /// Returns true if an endpoint that registers itself would get secrets without permission.
+    pub fn refuses_registrations(&self) -> bool {
+        self.credentials
+            .as_ref()
+            .is_some_and(|credentials| !credentials.allows_registrations)
+    }
+
+    /// Returns the service that receives the requests which this one cannot serve.
+    pub fn fallback_service(&self) -> Option<&Name> {
+        if let Some(failover) = &self.failover {
+            return Some(&failover.service);
+        }
+        match self.files.as_ref()?.fallback.as_ref()? {
+            Fallback::Service(name) => Some(name),
+            Fallback::File(_) => None,
+        }
+    }
+
+    /// Returns the fallback if it replaces a prefix.
+    pub fn fallback_with_prefix(&self) -> Option<&Failover> {
+        self.failover
+            .as_deref()
+            .filter(|failover| failover.prefixes.is_some())
+    }
+
     /// Returns the service's health check settings, or the defaults.
     pub fn health_check(&self) -> &HealthCheck {
         self.health_check
@@ -95,10 +149,15 @@ impl ServiceSpec {
 }
 
 impl Protocol {
+    /// Returns true if the endpoints receive whole connections or flows, and no requests.
+    pub fn is_stream(self) -> bool {
+        matches!(self, Protocol::Tcp | Protocol::Udp)
+    }
+
     /// Returns true if the protocol can carry gRPC, which requires HTTP/2.
     pub fn carries_grpc(self) -> bool {
         match self {
-            Protocol::Http1 | Protocol::Https => false,
+            Protocol::Http1 | Protocol::Https | Protocol::Tcp | Protocol::Udp => false,
             Protocol::H2c | Protocol::H2 => true,
         }
     }
@@ -106,7 +165,7 @@ impl Protocol {
     /// Returns true if the protocol uses TLS.
     pub fn is_over_tls(self) -> bool {
         match self {
-            Protocol::Http1 | Protocol::H2c => false,
+            Protocol::Http1 | Protocol::H2c | Protocol::Tcp | Protocol::Udp => false,
             Protocol::Https | Protocol::H2 => true,
         }
     }
@@ -118,6 +177,8 @@ impl Protocol {
             Protocol::H2c => "h2c",
             Protocol::Https => "https",
             Protocol::H2 => "h2",
+            Protocol::Tcp => "tcp",
+            Protocol::Udp => "udp",
         }
     }
 }

@@ -350,6 +350,7 @@ fn invalid_backends_and_timeouts_are_reported() {
     assert_eq!(
         parsed.spec.rules[0].timeouts(),
         Timeouts {
+            idle: None,
             request: None,
             backend_request: Some(Duration::from_secs(2))
         }
@@ -432,6 +433,7 @@ fn redirects_are_resolved_and_useless_rules_get_a_warning() {
     ));
     assert_eq!(redirect.warnings, Vec::<String>::new());
     let expected = RequestRedirect {
+        url: None,
         scheme: Some(RedirectScheme::Https),
         hostname: Some("b.example".into()),
         path: Some(PathModifier::ReplacePrefixMatch("/new/".into())),

@@ -114,7 +114,7 @@ fn good_services_are_resolved() {
     assert_eq!(
         empty,
         ServiceSpec {
-            load_balancing: None,
+            load_balancing: None, ..ServiceSpec::default()
             policies: Box::default(),
             endpoints: vec![],
             protocol,

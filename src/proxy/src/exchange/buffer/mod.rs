@@ -165,8 +165,7 @@ impl Exchange<'_> {
                         // From here on, it is copied and limited like any body that streams.
                         request.body = as_received(body);
                         if !is_rewritten && (spare.is_some() || self.record.wait.is_some()) {
-                            let bytes_max =
-                                backend.options.and_then(|options| options.kept_bytes_max);
+                            let bytes_max = backend.service.spec.kept_bytes_max;
                             let copy = Spare::of(request, bytes_max).body;
                             self.share(&copy, spare);
                             request.body = as_received(copy);

@@ -184,7 +184,7 @@ impl Fetch<'_> {
             }
         };
         self.forget_stale(Some(&key));
-        if KnownBug::purge_misses_fetches() {
+        if KnownBug::PurgeMissesFetches.is_on() {
             entry.status_version = self.connection.worker().live.load().status().version();
         }
         // Other callers must not keep waiting for fetches that they cannot use.

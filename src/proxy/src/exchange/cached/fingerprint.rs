@@ -31,15 +31,7 @@ pub(super) fn of(compiled: &Arc<CompiledRule>) -> u64 {
                     .filter(|backend| !backend.filters.is_empty());
                 let of_backends =
                     Vec::from_iter(of_backends.map(|backend| (&backend.name, &backend.filters)));
-                let text = format!(
-                    "{:?}",
-                    (
-                        &rule.matches[..],
-                        &rule.filters,
-                        of_backends,
-                        compiled.options()
-                    )
-                );
+                let text = format!("{:?}", (&rule.matches[..], &rule.filters, of_backends,));
                 (
                     Arc::downgrade(compiled),
                     BuildHasherDefault::<DefaultHasher>::new().hash_one(text),

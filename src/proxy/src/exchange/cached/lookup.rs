@@ -385,9 +385,7 @@ fn context_of(
     append(&mut context, backend.service.id.name.as_str().as_bytes());
     append(&mut context, admitted.options.name.as_bytes());
     // Other credentials may get another response.
-    let credentials = backend
-        .options
-        .and_then(|options| options.credentials.as_ref());
+    let credentials = backend.service.spec.credentials.as_ref();
     for (name, secret) in credentials
         .iter()
         .flat_map(|credentials| &credentials.headers)

@@ -20,7 +20,7 @@ use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Body as _;
 use raftgate_base::time;
 use raftgate_model::header_value;
-use raftgate_observe::{AccessOptions, Counter};
+use raftgate_observe::Counter;
 use raftgate_table::Matched;
 use raftgate_table::policy::cache_bypass;
 use raftgate_upstream::{RequestBody, logs_connection_in};
@@ -30,6 +30,7 @@ use self::fetch::{
 };
 use self::lookup::{Found, Lookup};
 use super::Routed;
+use super::exchange_record::CacheResult;
 use super::exchange_record::ExchangeRecord;
 use super::forward::{Destination, Forwarded, SendOptions, overload, within};
 use super::prepare::Prepared;
@@ -58,7 +59,7 @@ struct Cached<'a> {
     /// The client's conditions and range.
     conditions: HeaderMap,
     /// The result, for the access log.
-    result: Cell<AccessOptions>,
+    result: Cell<CacheResult>,
 }
 
 /// Sends a request to the backend, within the service's limits.
@@ -481,8 +482,8 @@ impl Cached<'_> {
     }
 
     fn count_reason(&self, reason: &'static str) {
-        self.result.update(|it| AccessOptions {
-            cache_detail: Some(reason),
+        self.result.update(|it| CacheResult {
+            detail: Some(reason),
             ..it
         });
         let metrics = &self.routed.connection.worker().metrics;
@@ -498,8 +499,8 @@ impl Cached<'_> {
     }
 
     fn count_with(&self, result: &'static str, counter: &Counter) {
-        self.result.update(|it| AccessOptions {
-            cache: Some(result),
+        self.result.update(|it| CacheResult {
+            result: Some(result),
             ..it
         });
         counter.inc();

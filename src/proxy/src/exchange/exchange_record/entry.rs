@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use raftgate_base::time;
 use raftgate_model::Name;
-use raftgate_observe::{
-    AccessEntry, AccessOptions, LogLine, RequestOutcome, Requester, Span, Tailed, Timeline,
-};
+use raftgate_observe::{AccessEntry, RequestOutcome, Requester, Span, Tailed};
 use raftgate_table::Service;
 
 use super::{ExchangeRecord, LogFields};
@@ -43,22 +41,21 @@ impl ExchangeRecord {
         let method = std::mem::take(&mut fields.method);
         let headers = std::mem::take(&mut fields.headers);
         let is_grpc = fields.is_grpc;
-        let options = AccessOptions {
+        let cache = fields.cache;
+        let cost = fields.cost;
+        let waited = self.wait.as_ref().map(|wait| wait.seconds);
+        let mut entry = AccessEntry {
+            cache: cache.result,
+            cache_detail: cache.detail,
+            cost,
             trial: self.served_by(),
             grpc_status: self.failure.grpc_status,
-            wait_duration: self
-                .wait
-                .as_ref()
-                .map(|wait| wait.seconds)
-                .filter(|seconds| *seconds > 0.0),
-            ..fields.cache.with_outcome(outcome, self.status.as_u16())
+            wait_duration: waited.filter(|seconds| *seconds > 0.0),
+            request_headers: headers.request_headers,
+            response_headers: headers.response_headers,
+            ..self.entry(*fields, duration)
         };
-        let mut line = LogLine {
-            entry: self.entry(*fields, duration),
-            options,
-            headers,
-        };
-        let entry = &line.entry;
+        entry.set_outcome(outcome);
         for tail in tails {
             let tailed = Tailed {
                 scheme: Some(self.scheme()),
@@ -68,20 +65,17 @@ impl ExchangeRecord {
                     ..entry.clone()
                 },
             };
-            tail.push_with(tailed, options);
+            tail.push(tailed);
         }
         let sinks = self.connection.worker().recorders.sinks.borrow();
         if let Some((traces, tracing)) = sinks.traces.as_ref().zip(sampled) {
-            let LogLine { entry, headers, .. } = match is_logged {
-                true => line.clone(),
-                false => {
-                    std::mem::replace(&mut line, LogLine::new(AccessEntry::default(), options))
-                }
+            let entry = if is_logged {
+                entry.clone()
+            } else {
+                std::mem::take(&mut entry)
             };
-            let timeline = Timeline {
+            let span = Span {
                 steps: self.end_steps(&tracing, outcome),
-                options,
-                headers,
                 is_grpc,
                 request_bytes: self
                     .failure
@@ -89,8 +83,6 @@ impl ExchangeRecord {
                     .as_ref()
                     .map(|upload| upload.total_bytes()),
                 reading_seconds: self.failure.reading_seconds.into(),
-            };
-            let span = Span {
                 trace: tracing.trace,
                 state: tracing.state,
                 method,
@@ -101,10 +93,10 @@ impl ExchangeRecord {
                 pattern,
                 entry,
             };
-            traces.record_with(span, timeline);
+            traces.record(span);
         }
         if is_logged {
-            sinks.log(line, trace);
+            sinks.log(entry, trace);
         }
     }
 
@@ -150,6 +142,7 @@ impl ExchangeRecord {
             credential: log.credential,
             policy: self.refusal().map(|(policy, _)| policy.to_owned()),
             refusal: self.refusal().map(|(_, reason)| reason.to_owned()),
+            ..AccessEntry::default()
         }
     }
 }

@@ -25,9 +25,7 @@ use raftgate_base::time;
 use raftgate_model::Revision;
 use raftgate_model::spec::Logged;
 use raftgate_model::trial::TrialId;
-use raftgate_observe::{
-    AccessOptions, Completed, Propagators, RecordedHeaders, RequestOutcome, Traces,
-};
+use raftgate_observe::{Completed, Propagators, RecordedHeaders, RequestOutcome, Traces};
 use raftgate_table::{CompiledRule, Matched, Service, UsualCounter, is_grpc};
 use raftgate_upstream::{Admission, ClientBody, InFlight};
 
@@ -128,7 +126,17 @@ struct LogFields {
     consumer: Option<String>,
     credential: Option<String>,
 
-    cache: AccessOptions,
+    cache: CacheResult,
+    cost: Option<u64>,
+}
+
+/// The part that the cache had in a request.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct CacheResult {
+    /// The result, such as `hit`.
+    pub(crate) result: Option<&'static str>,
+    /// The reason why the response was not stored.
+    pub(crate) detail: Option<&'static str>,
 }
 
 impl LogFields {

@@ -4,11 +4,10 @@ use http::StatusCode;
 use itertools::Itertools as _;
 use raftgate_model::Name;
 use raftgate_model::spec::AccessRule;
-use raftgate_observe::AccessOptions;
 use raftgate_table::AttachedPolicy;
 use raftgate_table::policy::{Caller, Refusal, Section};
 
-use super::ExchangeRecord;
+use super::{CacheResult, ExchangeRecord};
 
 /// The number of entries of `access` that a record describes.
 const ALLOWED_MAX: usize = 4;
@@ -138,7 +137,7 @@ impl ExchangeRecord {
     }
 
     /// Records the cache's result.
-    pub(crate) fn note_cache(&mut self, cache: AccessOptions) {
+    pub(crate) fn note_cache(&mut self, cache: CacheResult) {
         if let Some(log) = &mut self.log {
             log.cache = cache;
         }
@@ -159,7 +158,7 @@ impl ExchangeRecord {
             .filter(|bill| bill.is_served || self.may_be_processed);
         let cost = bill.and_then(|bill| bill.settle(self.connection.worker()));
         if let Some(log) = &mut self.log {
-            log.cache.cost = cost;
+            log.cost = cost;
         }
     }
 }

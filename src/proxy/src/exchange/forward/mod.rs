@@ -62,14 +62,10 @@ pub(super) async fn forward(
     if let Some(bill) = &mut record.bill {
         bill.note_request(&mut request);
     }
-    let mut request = attempts.retries.keep(
-        request,
-        backend.options.and_then(|options| options.kept_bytes_max),
-    );
-    if let Some(secrets) = backend
-        .options
-        .and_then(|options| options.credentials.as_ref())
-    {
+    let mut request = attempts
+        .retries
+        .keep(request, backend.service.spec.kept_bytes_max);
+    if let Some(secrets) = backend.service.spec.credentials.as_ref() {
         credentials::add(secrets, &mut request)?;
     }
     let mut tried: Vec<Rc<Endpoint>> = Vec::new();
@@ -152,11 +148,7 @@ pub(super) async fn forward(
                 );
                 if attempts.may_try_another_endpoint() && upstreams.has_untried(service, &tried) {
                     Next::now(request)
-                } else if connection
-                    .worker()
-                    .wait_limit(backend.table(), service)
-                    .is_some()
-                {
+                } else if connection.worker().wait_limit(service).is_some() {
                     let error = ProxyError::upstream(&service.id.name, &failure);
                     boxed_unserved(destination, &request, error, record).await?;
                     tried.clear();
@@ -209,7 +201,7 @@ fn current_version(
     let is_barred = record.with_use(|entry| entry.is_barred);
     connection
         .worker()
-        .version_for_retry(&backend.service, backend.table(), is_barred)
+        .version_for_retry(&backend.service, is_barred)
 }
 
 /// Keeps the future of [`unserved`] out of the caller's stack frame.
@@ -237,7 +229,7 @@ async fn unserved(
 ) -> Result<(), ProxyError> {
     let (worker, table, service) = (connection.worker(), backend.table(), &backend.service);
     record.note_unserved(true);
-    if worker.wait_limit(table, service).is_none() || record.is_background {
+    if worker.wait_limit(service).is_none() || record.is_background {
         return Err(error);
     }
     // A wait is no failure for the breaker.
@@ -298,7 +290,7 @@ fn choose_endpoint(
             upstreams.endpoint_for(service, backend.certificate.as_ref(), backend.key, tried)?
         }
     };
-    if backend.options.is_some()
+    if service.spec.fallback_service().is_some()
         && endpoint.is_ejected()
         && upstreams.has_usable_fallback(backend.table(), service)
     {

@@ -12,8 +12,8 @@ use raftgate_model::client_info::{X_FORWARDED_FOR, X_FORWARDED_PROTO, is_spelled
 use raftgate_model::header_value;
 use raftgate_model::overrides::remove_where;
 use raftgate_model::request_text::RequestParts;
-use raftgate_model::spec::{AuthStyle, ExternalAuth, ExternalAuthOptions};
-use raftgate_table::AttachedPolicy;
+use raftgate_model::spec::{AuthStyle, ExternalAuth};
+
 use raftgate_table::policy::{AuthAnswer, Hidden, client_address};
 
 use super::external_auth::AuthServices;
@@ -33,16 +33,6 @@ static NOT_COPIED: [HeaderName; 7] = [
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 impl AuthServices<'_> {
-    /// Returns the options of the policy that has `settings`.
-    fn options(&self, settings: &ExternalAuth) -> Option<&ExternalAuthOptions> {
-        let has_settings = |policy: &&AttachedPolicy| {
-            let own = policy.spec().and_then(|it| it.external_auth.as_deref());
-            own.is_some_and(|it| std::ptr::eq(it, settings))
-        };
-        let policy = self.chain.iter().find(has_settings)?;
-        Some(&self.matched.snapshot.modifiers_of(policy)?.auth)
-    }
-
     /// Returns the scheme and the authority that the client used.
     fn origin(&self) -> Option<(&str, &str)> {
         let is_https = self
@@ -87,10 +77,7 @@ impl AuthServices<'_> {
         target: &str,
         headers: &mut HeaderMap,
     ) -> Option<()> {
-        let Some(options) = self.options(settings) else {
-            return Some(());
-        };
-        if options.style == AuthStyle::Nginx {
+        if settings.style == AuthStyle::Nginx {
             for (name, text) in [
                 ("x-original-url", "{scheme}://{host}{uri}"),
                 ("x-original-uri", "{uri}"),
@@ -104,7 +91,7 @@ impl AuthServices<'_> {
                 headers.extend(self.fill("{address}", target).map(|it| (own, it)));
             }
         }
-        if options.style == AuthStyle::GatewayApi {
+        if settings.style == AuthStyle::GatewayApi {
             let is_listed = |name: &HeaderName| {
                 settings
                     .allowed_headers
@@ -117,7 +104,7 @@ impl AuthServices<'_> {
             });
             headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
-        for (name, text) in &options.headers {
+        for (name, text) in &settings.headers {
             remove_where(headers, |other| is_spelled_like(other, name));
             let value = self.fill(text, target)?;
             headers.extend((!value.is_empty()).then(|| (name.clone(), value)));
@@ -131,8 +118,7 @@ impl AuthServices<'_> {
         settings: &ExternalAuth,
         response: &Response<Bytes>,
     ) -> Option<AuthAnswer> {
-        self.options(settings)
-            .filter(|it| it.style == AuthStyle::GatewayApi && response.status().is_success())?;
+        (settings.style == AuthStyle::GatewayApi && response.status().is_success()).then_some(())?;
         if response.status() != StatusCode::OK {
             let mut refusal = Response::new(Bytes::new());
             *refusal.status_mut() = StatusCode::FORBIDDEN;
@@ -158,12 +144,9 @@ impl AuthServices<'_> {
         hidden: &[Hidden],
         response: Box<Response<Bytes>>,
     ) -> AuthAnswer {
-        let Some(options) = self.options(settings) else {
-            return AuthAnswer::Responds(response);
-        };
         let location = || {
             self.fill(
-                options.sign_in_url.as_ref()?,
+                settings.sign_in_url.as_ref()?,
                 &self.target(hidden)?.to_string(),
             )
         };
@@ -175,7 +158,7 @@ impl AuthServices<'_> {
                 own.headers_mut().insert(LOCATION, location);
                 &[SET_COOKIE]
             }
-            _ if options.style != AuthStyle::Nginx => return AuthAnswer::Responds(response),
+            _ if settings.style != AuthStyle::Nginx => return AuthAnswer::Responds(response),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => &[SET_COOKIE, WWW_AUTHENTICATE],
             _ => {
                 return AuthAnswer::Unavailable(

@@ -42,11 +42,13 @@ impl Exchange<'_> {
         self.record.note_policies(chain);
         let shaping = shaping(decision);
         let is_fallback = shaping.len() < chain.len();
-        // Scripts, caches and header modifiers are all part of a policy's options.
-        let has_options = chain
+
+        let shapes_messages = chain
             .iter()
-            .any(|policy| table.modifiers_of(policy).is_some());
-        self.scripts = has_options.then(|| Scripts::of(table, &shaping)).flatten();
+            .any(|policy| policy.spec().is_some_and(PolicySpec::shapes_messages));
+        self.scripts = shapes_messages
+            .then(|| Scripts::of(table, &shaping))
+            .flatten();
 
         // Remove the client's claims, and renew its session.
         let mut caller = self.screen(routed, chain, &mut head.headers, backend.as_deref());
@@ -83,9 +85,9 @@ impl Exchange<'_> {
             caller
                 .reserved
                 .names
-                .extend(remove_owned(table, chain, &shaping, head));
+                .extend(remove_owned(chain, &shaping, head));
         }
-        let keyed = has_options.then(|| Lookup::keyed_headers(table, chain, &head.headers));
+        let keyed = shapes_messages.then(|| Lookup::keyed_headers(table, chain, &head.headers));
         hide(&passed.hidden, &mut head.headers, &mut head.uri);
         caller.accept(passed.callers, passed.claim_headers, &mut head.headers);
 

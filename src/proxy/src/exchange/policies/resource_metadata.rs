@@ -22,16 +22,13 @@ use crate::exchange::respond::{Content, Reply};
 const PREFIX: &str = "/.well-known/oauth-protected-resource";
 
 /// Returns the methods and the scopes of the closest policy with `resourceMetadata`.
-fn published<'a>(
-    table: &'a Snapshot,
-    chain: &'a [AttachedPolicy],
-) -> Option<(&'a Authentication, &'a [String])> {
+fn published(chain: &[AttachedPolicy]) -> Option<(&Authentication, &[String])> {
     chain.iter().find_map(|attached| {
         attached
             .spec()?
             .authentication
             .as_deref()
-            .zip(table.modifiers_of(attached)?.published_scopes.as_deref())
+            .zip(attached.spec()?.published_scopes.as_deref())
     })
 }
 
@@ -84,7 +81,7 @@ pub(crate) fn respond(
         let (methods, scopes) = choices
             .iter()
             .flat_map(|choice| &choice.decisions)
-            .find_map(|decision| published(table, &decision.policies))?;
+            .find_map(|decision| published(&decision.policies))?;
         let issuers = methods
             .jwt
             .iter()
@@ -150,7 +147,7 @@ pub(super) fn challenge(
     head: &request::Parts,
     refusal: &mut Refusal,
 ) -> Option<HeaderValue> {
-    let published = published(&routed.matched.snapshot, chain);
+    let published = published(chain);
     let location = published.and_then(|_| {
         let path = routed.admitted.path.of(&head.uri);
         Some(format!(

@@ -151,11 +151,7 @@ impl ServiceCall<'_> {
                 Box::pin(self.wait(service, deadline, &mut turn, is_excused))
                     .await
                     .ok_or(error)?;
-                version = self.connection.worker().version_for_retry(
-                    service,
-                    &self.matched.snapshot,
-                    false,
-                );
+                version = self.connection.worker().version_for_retry(service, false);
                 tried.clear();
             }
             let Ok(endpoint) = upstreams.endpoint(&version, certificate, &tried) else {
@@ -187,7 +183,7 @@ impl ServiceCall<'_> {
                 }
             };
             *is_excused = false;
-            if names_endpoint(self.matched, service, [&[], &[]]) {
+            if names_endpoint(service, [&[], &[]]) {
                 set_host(request.headers_mut(), &endpoint);
             }
             if let Some(traced) = self.traced {
@@ -238,7 +234,7 @@ impl ServiceCall<'_> {
             matched,
             ..
         } = *self;
-        connection.worker().wait_limit(&matched.snapshot, service)?;
+        connection.worker().wait_limit(service)?;
         *is_excused = true;
         let waiter = Waiter {
             matched,

@@ -8,11 +8,9 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use raftgate_model::Name;
 use raftgate_model::header_value;
-use raftgate_model::spec::{
-    Failover, Files, Filter, HeaderEdits, PathModifier, PolicyOptions, ServiceOptions,
-};
+use raftgate_model::spec::{Failover, Files, Filter, HeaderEdits, PathModifier};
 use raftgate_table::decision::Decision;
-use raftgate_table::{AttachedPolicy, Attachment, Certificate, Matched, Service, Snapshot};
+use raftgate_table::{AttachedPolicy, Attachment, Certificate, Matched, Policy, Service, Snapshot};
 use raftgate_upstream::Endpoint;
 use raftgate_upstream::balance::{choose, stable_hash};
 
@@ -43,8 +41,7 @@ pub(crate) struct Backend<'a> {
     pub(crate) sub_path: Option<Box<SubPath>>,
     /// The policies of the request.
     pub(crate) policies: &'a [AttachedPolicy],
-    /// The service's later settings.
-    pub(crate) options: Option<&'a ServiceOptions>,
+
     /// Whether the endpoints of another service have failed to serve the request.
     pub(crate) has_failed_over: bool,
     rare: Option<Box<Rare<'a>>>,
@@ -54,7 +51,7 @@ pub(crate) struct Backend<'a> {
 #[derive(Default)]
 struct Rare<'a> {
     /// The header modifiers of the policies, closest last.
-    modifiers: Vec<&'a PolicyOptions>,
+    modifiers: Vec<Arc<Policy>>,
     /// The query after the rule's `QueryModifier`.
     query: Option<String>,
     /// The fallbacks that replace a prefix, in order.
@@ -73,10 +70,7 @@ impl DetachedBackend {
     pub(crate) fn attach(self, matched: &Matched) -> Backend<'_> {
         Backend {
             matched,
-            options: matched
-                .snapshot
-                .service_options(&self.service.id.name)
-                .map(|it| &**it),
+
             service: self.service,
             certificate: self.certificate,
             rule_filters: Cow::Owned(self.filters),
@@ -110,7 +104,7 @@ impl<'a> Backend<'a> {
             key: None,
             sub_path: None,
             policies: &decision.policies,
-            options: target.options,
+
             has_failed_over: target.has_failed_over,
             rare: target.has_failed_over.then(|| {
                 Box::new(Rare {
@@ -135,15 +129,12 @@ impl<'a> Backend<'a> {
         &self.matched.snapshot
     }
 
-    pub(crate) fn files(&self) -> Option<&'a Files> {
-        self.options?.files.as_ref()
+    pub(crate) fn files(&self) -> Option<&Files> {
+        self.service.spec.files.as_deref()
     }
 
     pub(crate) fn has_idle_timeout(&self) -> bool {
-        self.matched
-            .rule
-            .options()
-            .is_some_and(|it| it.idle_timeout.is_some())
+        self.matched.rule.rule.timeouts().idle.is_some()
     }
 
     /// Returns the query that replaces the client's.
@@ -179,7 +170,7 @@ impl<'a> Backend<'a> {
 
     /// Maps a URL of an endpoint with credentials to the gateway, because a client would take its own key there.
     pub(crate) fn public_location(&self, location: &HeaderValue) -> Option<HeaderValue> {
-        self.options?.credentials.as_ref()?;
+        self.service.spec.credentials.as_ref()?;
         let (scheme, rest) = str::from_utf8(location.as_bytes()).ok()?.split_once("//")?;
         ["", "http:", "https:"]
             .iter()
@@ -224,16 +215,15 @@ impl<'a> Backend<'a> {
             .rare
             .iter()
             .flat_map(|it| &it.modifiers)
-            .map(|it| &it.edits);
-        of_policies.chain(self.matched.rule.options().map(|it| &it.edits))
+            .map(|policy| &policy.spec.edits);
+        of_policies.chain(self.matched.rule.rule.edits())
     }
 
     /// Returns true if each attempt must have its endpoint's address as `Host`.
     pub(crate) fn names_endpoint(&self) -> bool {
         // A filter's host is meant for the first service.
-        self.options.is_some()
+        self.service.spec.sends_endpoint_host
             && names_endpoint(
-                self.matched,
                 &self.service,
                 if self.has_failed_over {
                     [&[], &[]]
@@ -245,8 +235,10 @@ impl<'a> Backend<'a> {
 
     /// Returns true if a response with this status leads to the service's fallback.
     pub(crate) fn fails_over_on(&self, status: StatusCode) -> bool {
-        self.options
-            .and_then(|options| options.failover.as_ref())
+        self.service
+            .spec
+            .failover
+            .as_ref()
             .is_some_and(|failover| failover.codes.contains(&status.as_u16()))
     }
 
@@ -254,18 +246,22 @@ impl<'a> Backend<'a> {
     /// after the rule's filters, so that no mirror gets them.
     pub(crate) fn add_modifiers(&mut self, chain: &[AttachedPolicy]) {
         for attached in chain {
-            let Some(modifiers) = self.matched.snapshot.modifiers_of(attached) else {
+            let Some(modifiers) = attached
+                .policy
+                .as_ref()
+                .filter(|_| attached.spec().is_some_and(|spec| !spec.filters.is_empty()))
+            else {
                 continue;
             };
             let filters = match attached.from {
                 Attachment::Service => self.filters.to_mut(),
                 _ => self.rule_filters.to_mut(),
             };
-            filters.splice(..0, modifiers.filters.iter().cloned());
+            filters.splice(..0, modifiers.spec.filters.iter().cloned());
             self.rare
                 .get_or_insert_default()
                 .modifiers
-                .insert(0, modifiers);
+                .insert(0, Arc::clone(modifiers));
         }
     }
 
@@ -340,20 +336,13 @@ pub(crate) fn choose_backend<'a>(
 }
 
 /// Returns true if a service has credentials, or has `hostHeader: Endpoint` and none of `filters` sets the host.
-pub(crate) fn names_endpoint(
-    matched: &Matched,
-    service: &Service,
-    filters: [&[Filter]; 2],
-) -> bool {
+pub(crate) fn names_endpoint(service: &Service, filters: [&[Filter]; 2]) -> bool {
     let sets_host = |filters: &[Filter]| {
         filter::url_rewrite(filters).is_some_and(|it| it.hostname.is_some())
             || filter::names_request_field(filters, &HOST)
     };
-    let options = matched.snapshot.service_options(&service.id.name);
-    options.is_some_and(|options| {
-        options.credentials.is_some()
-            || (options.sends_endpoint_host && !filters.into_iter().any(sets_host))
-    })
+    let spec = &service.spec;
+    spec.credentials.is_some() || (spec.sends_endpoint_host && !filters.into_iter().any(sets_host))
 }
 
 pub(crate) fn set_host(headers: &mut HeaderMap, endpoint: &Endpoint) {

@@ -78,18 +78,16 @@ pub(crate) fn is_before_others(filters: &[Filter]) -> bool {
 }
 
 /// Returns true if the mirror after the `earlier` filters gets the modified query.
-pub(super) fn follows_query(matched: &Matched, earlier: &[Filter]) -> bool {
-    let mirrors = earlier
+pub(super) fn follows_query(earlier: &[Filter]) -> bool {
+    earlier
         .iter()
-        .filter(|it| matches!(it, Filter::RequestMirror(_)));
-    let modifier = matched.rule.options().and_then(|it| it.query.as_ref());
-    modifier.is_some_and(|it| it.mirrors_before <= mirrors.count())
+        .any(|filter| matches!(filter, Filter::QueryModifier(_)))
 }
 
 fn changes_request(filter: &Filter) -> bool {
     matches!(
         filter,
-        Filter::RequestHeaderModifier(_) | Filter::UrlRewrite(_)
+        Filter::RequestHeaderModifier(_) | Filter::UrlRewrite(_) | Filter::QueryModifier(_)
     )
 }
 
@@ -174,7 +172,7 @@ fn begin(
     if let Some(caller) = source.caller {
         caller.withhold_from(service, source.filters, request.headers_mut());
     }
-    if names_endpoint(matched, service, [source.filters, &[]]) {
+    if names_endpoint(service, [source.filters, &[]]) {
         set_host(request.headers_mut(), &endpoint);
     }
     if matched.rule.is_grpc() {

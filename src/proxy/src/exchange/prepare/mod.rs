@@ -118,7 +118,7 @@ pub(super) fn prepare(
         if !upgrade.as_ref().is_some_and(Upgrade::is_needed) && !skips_mirrors {
             let before = |place| {
                 let (earlier, mut copy) = (filters.get(..place)?, untouched.clone()?);
-                if mirror::follows_query(matched, earlier) {
+                if mirror::follows_query(earlier) {
                     copy.uri = target.clone();
                 }
                 filtered_copy(earlier, copy, path, matched)
@@ -255,7 +255,7 @@ fn apply_rule_filters(
     matched: &Matched,
 ) -> Result<Uri, ProxyError> {
     let by_rule = apply(filters, &mut head.headers, path.of(&head.uri), matched)?;
-    let is_normalised = |_: &&str| !matched.rule.options().is_some_and(|it| it.preserves_path);
+    let is_normalised = |_: &&str| !matched.rule.rule.preserves_path();
     let normal = path.0.as_deref().filter(is_normalised);
     let sent_on = target(&head.uri, by_rule.or(normal.map(Cow::Borrowed)))?;
     head.version = Version::HTTP_11;

@@ -117,11 +117,7 @@ impl<'a> Variables<'a> {
                 None,
             )
         });
-        let modifiers = chain
-            .iter()
-            .flatten()
-            .rev()
-            .filter_map(|it| matched.snapshot.modifiers_of(it));
+        let modifiers = chain.iter().flatten().rev().filter_map(|it| it.spec());
         let of_policies = modifiers.clone().map(|it| &it.filters[..]);
         for filters in of_policies.chain([&*matched.rule.rule.filters, of_backend]) {
             let mut filters = Cow::Borrowed(filters);
@@ -130,7 +126,7 @@ impl<'a> Variables<'a> {
         }
         for edit in modifiers
             .map(|it| &it.edits)
-            .chain(matched.rule.options().map(|it| &it.edits))
+            .chain(matched.rule.rule.edits())
         {
             edits::apply(edit, headers);
         }
@@ -138,7 +134,7 @@ impl<'a> Variables<'a> {
 
     /// Returns the query after the rule's `QueryModifier`, if it has one.
     pub(crate) fn modified_query(&self) -> Option<String> {
-        let modifier = self.matched.rule.options()?.query.as_ref()?;
+        let modifier = self.matched.rule.rule.query_modifier()?;
         let old = self.head.uri.query().unwrap_or_default();
         Some(query::modified(old, modifier, |parameter| {
             let mut bytes = Vec::new();

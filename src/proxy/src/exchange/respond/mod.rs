@@ -212,7 +212,7 @@ pub(super) fn respond(
         takes_trailers,
         upgrade,
     );
-    if (!backend.is_plain() || backend.options.is_some())
+    if (!backend.is_plain() || backend.service.spec.credentials.is_some())
         && let Ok(reply) = &mut reply
     {
         edit_response(backend, reply.head.headers_mut());

@@ -194,17 +194,15 @@ impl Flow {
         }
         let socket = socket::register(socket).map_err(Ending::Broken)?;
         counted.with(|entry| entry.note_response(Kind::Connection));
-        let options = matched.rule.options();
+        let rule = &matched.rule.rule;
         Ok(Box::new(Open {
             socket: Rc::new(socket),
             in_flight: Upstreams::begin_request(&service, &endpoint),
             service,
             endpoint,
             peer,
-            idle_timeout: options
-                .and_then(|options| options.idle_timeout)
-                .unwrap_or_default(),
-            responses: options.and_then(|options| options.responses),
+            idle_timeout: rule.timeouts().idle.unwrap_or_default(),
+            responses: rule.limits.as_ref().and_then(|limits| limits.responses),
             started: worker.now(),
             last_datagram: worker.now(),
             sent: 0,

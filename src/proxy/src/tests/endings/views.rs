@@ -61,7 +61,7 @@ impl Observed {
 
     fn tail(&self) -> Vec<Value> {
         let tails = &self.gateway.metrics.tails;
-        let polled = tails.poll_with_options(
+        let polled = tails.poll(
             1,
             filter((0, 999)),
             RequesterFilter::default(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use itertools::Itertools as _;
-use raftgate_model::spec::{Guard, Sections};
+use raftgate_model::spec::{Guard, PolicySpec};
 use raftgate_model::{Kind, Name, ResourceKey};
 use raftgate_table::decision::{Decision, Ending, Facts, Obstacle};
 use raftgate_table::impact::{Amount, Comparison, Effect, ResponseOrigin, Shape};
@@ -156,10 +156,7 @@ impl Exchange<'_> {
                     Some(Section::Authentication) => Guard::Authentication,
                     Some(_) => return 403,
                 };
-                let sections = Sections {
-                    spec: chain[step.policy].spec().unwrap(),
-                    options: None,
-                };
+                let sections = chain[step.policy].spec().unwrap();
                 sections.status(guard).unwrap().as_u16()
             });
         let outcome = &self.observed.outcome;

@@ -51,7 +51,7 @@ impl Gateway {
     fn put_tcp_route(&mut self, name: &str, backends: &str, policies: &[&str]) {
         let rules = [json!({"backendRefs": yaml(backends)})];
         let spec = json!({"listeners": ["default"], "policies": policies, "rules": rules});
-        self.put(&[(Kind::TCP_ROUTE, name, spec)]);
+        self.put(&[(Kind::TcpRoute, name, spec)]);
     }
 
     /// Returns the greeting on a new connection, or an empty string if the gateway closes it.
@@ -161,7 +161,7 @@ fn the_oldest_route_of_the_listener_wins_and_connections_survive_changes() {
     gateway.put_greeting("one");
     gateway.put_greeting("two");
     let elsewhere = "{listeners: [other], rules: [{backendRefs: [{name: two}]}]}";
-    gateway.put_yaml(Kind::TCP_ROUTE, "first", elsewhere);
+    gateway.put_yaml(Kind::TcpRoute, "first", elsewhere);
     assert!(gateway.connect().is_closed());
 
     gateway.put_tcp_route("older", "[{name: one}]", &[]);
@@ -172,7 +172,7 @@ fn the_oldest_route_of_the_listener_wins_and_connections_survive_changes() {
     let before = gateway.state.clone();
     super::gateway::put(
         &mut gateway.state,
-        &[(Kind::TCP_ROUTE, "older", yaml(elsewhere))],
+        &[(Kind::TcpRoute, "older", yaml(elsewhere))],
     );
     let updated = gateway.live.load().updated(&before, &gateway.state);
     gateway.live.store(updated.into());

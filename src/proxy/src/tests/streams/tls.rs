@@ -49,7 +49,7 @@ impl Gateway {
         if !listeners.is_empty() {
             spec["listeners"] = json!(listeners);
         }
-        self.put(&[(Kind::TLS_ROUTE, name, spec)]);
+        self.put(&[(Kind::TlsRoute, name, spec)]);
     }
 
     /// Sends `bytes`, and returns everything that arrives.
@@ -209,7 +209,7 @@ fn only_a_terminated_connection_is_encrypted_for_an_https_service() {
     let mut spec = service(&[backend.address]);
     spec["protocol"] = "https".into();
     gateway.put(&[(Service, "s", spec)]);
-    gateway.put_yaml(Kind::TLS_ROUTE, "r", "rules: [{backendRefs: [{name: s}]}]");
+    gateway.put_yaml(Kind::TlsRoute, "r", "rules: [{backendRefs: [{name: s}]}]");
     let next = || {
         received
             .recv_timeout(raftgate_testing::wait::TIMEOUT)

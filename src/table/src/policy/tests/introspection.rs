@@ -7,7 +7,7 @@ use crate::policy::authentication::{Context, CredentialError};
 use crate::policy::introspection::verify;
 use crate::policy::{AuthAnswer, AuthService, Checks, Hidden, IntrospectionCall};
 use raftgate_model::Name;
-use raftgate_model::spec::{ExternalAuth, parse_policy_settings};
+use raftgate_model::spec::{ExternalAuth, parse_policy};
 
 /// A provider for which the tokens that start with `good` are active. It counts its calls.
 #[derive(Default)]
@@ -30,17 +30,16 @@ impl AuthService for Provider {
 #[tokio::test]
 async fn requests_share_a_call_and_random_tokens_are_limited() {
     let provider = json!({"url": "https://id.test/", "clientId": "a", "clientSecret": "b"});
-    let (spec, options) =
-        parse_policy_settings(&json!({"authentication": {"introspection": provider}}))
-            .unwrap()
-            .spec;
-    let method = &spec.authentication.unwrap().jwt[0];
-    let settings = options.tokens.introspection.as_ref().unwrap();
+    let spec = parse_policy(&json!({"authentication": {"introspection": provider}}))
+        .unwrap()
+        .spec;
+    let method = &spec.authentication.as_ref().unwrap().jwt[0];
+    let settings = spec.tokens.introspection.as_ref().unwrap();
     let provider = Provider::default();
     let policy = &Name::new("p").unwrap();
     let context = Context {
         policy,
-        options: None,
+        spec: None,
         checks: &Checks::default(),
         feature_level: 0,
         services: Some(&provider),

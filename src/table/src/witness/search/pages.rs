@@ -82,14 +82,9 @@ impl<'t> Backend<'t> {
         }
     }
 
-    /// Returns the ways of `old` to the backend of a service in `new`, unless none of them can have a guard.
-    fn find(
-        old: &'t Snapshot,
-        directory: &'t Directory,
-        new: &Snapshot,
-        service: &Service,
-    ) -> Option<Backend<'t>> {
-        let identities = identities(new, service);
+    /// Returns the ways of `old` to the backend of a new service, unless none of them can have a guard.
+    fn find(old: &'t Snapshot, directory: &'t Directory, service: &Service) -> Option<Backend<'t>> {
+        let identities = identities(service);
         let same = identities
             .iter()
             .flat_map(|identity| directory.services_with(identity));
@@ -102,7 +97,7 @@ impl<'t> Backend<'t> {
                     .into_iter()
                     .flat_map(|first| old.with_fallbacks(first));
                 let keeps_paths = page_of(old, name, "").is_empty()
-                    && chain.all(|service| old.prefix_of_fallback(service).is_none());
+                    && chain.all(|service| service.spec.fallback_with_prefix().is_none());
                 entries.push(Entry {
                     first,
                     last,
@@ -168,11 +163,9 @@ impl Arrival<'_> {
     pub(in crate::witness) fn leads_to(&self, (backend, page): &(Vec<String>, String)) -> bool {
         let table = &self.matched.snapshot;
         let is_same = |name| {
-            table.service(name).is_some_and(|service| {
-                identities(table, service)
-                    .iter()
-                    .any(|own| backend.contains(own))
-            })
+            table
+                .service(name)
+                .is_some_and(|service| identities(service).iter().any(|own| backend.contains(own)))
         };
         self.decisions()
             .iter()
@@ -210,11 +203,8 @@ impl<'a> Search<'a> {
         for door in &doors {
             for service in services_of(new, door.rule) {
                 let name = &service.id.name;
-                let find = || Backend::find(self.old.table, directory, new, service);
-                let Some(backend) = backends
-                    .entry(identities(new, service))
-                    .or_insert_with(find)
-                else {
+                let find = || Backend::find(self.old.table, directory, service);
+                let Some(backend) = backends.entry(identities(service)).or_insert_with(find) else {
                     continue;
                 };
                 // The policies that the door keeps everywhere, and those whose loss has its example.
@@ -495,12 +485,7 @@ impl<'a> Search<'a> {
                     .filter(|former| {
                         services_of(self.old.table, rule).any(|own| own.id == former.id)
                     });
-                finding.page = Some((
-                    former
-                        .flat_map(|former| identities(self.old.table, former))
-                        .collect(),
-                    page,
-                ));
+                finding.page = Some((former.flat_map(|former| identities(former)).collect(), page));
                 settled.push(finding.policy.clone());
                 self.record(finding, witness)?;
             } else if witness.method == Method::GET {

@@ -30,7 +30,7 @@ impl<'t> Backends<'t> {
             let own = self.by_service.entry(&backend.name).or_insert_with(|| {
                 let service = self.table.service(&backend.name).into_iter();
                 service
-                    .flat_map(|service| identities(self.table, service))
+                    .flat_map(|service| identities(service))
                     .map(|identity| *self.by_identity.entry(identity).or_insert(next))
                     .collect()
             });
@@ -110,7 +110,7 @@ impl<'a> Search<'a> {
             for backend in area.rule.rule.backend_refs.iter() {
                 let names = namesakes.entry(&backend.name).or_insert_with(|| {
                     let own = new.service(&backend.name).into_iter();
-                    let own = own.flat_map(|service| identities(new, service));
+                    let own = own.flat_map(|service| identities(service));
                     let same =
                         own.flat_map(|identity| directory.services_with(&identity).collect_vec());
                     BTreeSet::from_iter(same.map(|service| &service.id.name).chain([&backend.name]))

@@ -23,8 +23,8 @@ use crate::schema::document::Document;
 use crate::schema::report::Report;
 use crate::spec::ClaimPath;
 use crate::spec::{
-    ALL_LISTENERS, AccessRule, AddressRules, ApiKeyMethod, Authentication, BasicMethod, ClaimRule,
-    ExternalAuth, FixedResponse, PolicyRef, PolicySpec, SecurityHeaders,
+    ALL_LISTENERS, AccessRule, AddressRules, ApiKeyMethod, AuthStyle, Authentication, BasicMethod,
+    ClaimRule, ExternalAuth, FixedResponse, PolicyRef, PolicySpec, SecurityHeaders,
 };
 use crate::spec::{Compression, ContentCoding};
 use crate::spec::{is_claimed_group, is_group};
@@ -100,6 +100,7 @@ pub(crate) fn policy(cursor: &Cursor<'_>, report: &mut Report) -> Option<PolicyS
         security_headers: security_headers?,
         compression: compression?,
         error_pages,
+        ..PolicySpec::default()
     })
 }
 
@@ -294,6 +295,9 @@ fn external_auth(cursor: &Cursor<'_>, report: &mut Report) -> Option<ExternalAut
         allowed_headers,
         allowed_response_headers,
         timeout: timeout?,
+        style: AuthStyle::default(),
+        sign_in_url: None,
+        headers: Vec::new(),
     })
 }
 

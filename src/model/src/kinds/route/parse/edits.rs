@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::filters::parts_of;
-use crate::kinds::route::options::{CookieEdit, HeaderEdits, Parameter, QueryModifier};
+use crate::kinds::route::edits::{CookieEdit, HeaderEdits, Parameter, QueryModifier};
 use crate::limits::APPLICATIONS_LEVEL;
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
@@ -119,7 +119,6 @@ pub(super) fn query(
         set: object.each("set", &mut parameter, report),
         add: object.each("add", &mut parameter, report),
         remove: object.each("remove", name, report),
-        mirrors_before: 0,
     })
 }
 

@@ -6,7 +6,7 @@ use super::matches::header_name;
 use super::{cors, edits, mirror, rewrite};
 use crate::hostname;
 use crate::kinds::policy::parse as policy;
-use crate::kinds::route::options::{HeaderEdits, QueryModifier, RuleOptions};
+use crate::kinds::route::edits::HeaderEdits;
 use crate::kinds::route::variable::template_parts;
 use crate::request_text::UrlTemplate;
 use crate::schema::cursor::{Cursor, Object, Pointer};
@@ -107,7 +107,7 @@ pub(crate) fn of_rule(
     rule: &Object<'_>,
     matches: Option<&[RouteMatch]>,
     report: &mut Report,
-) -> (Vec<Filter>, RuleOptions) {
+) -> Vec<Filter> {
     filters(rule, matches, None, report)
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn of_backend(
     matches: Option<&[RouteMatch]>,
     report: &mut Report,
 ) -> Vec<Filter> {
-    filters(backend, matches, Some(&BACKEND_FILTER_TYPES), report).0
+    filters(backend, matches, Some(&BACKEND_FILTER_TYPES), report)
 }
 
 /// Parses the filters of `owner`. If `allowed` is given, other filter types are errors.
@@ -126,8 +126,7 @@ fn filters(
     matches: Option<&[RouteMatch]>,
     allowed: Option<&[FilterType]>,
     report: &mut Report,
-) -> (Vec<Filter>, RuleOptions) {
-    let mut options = RuleOptions::default();
+) -> Vec<Filter> {
     let mut seen: Vec<(FilterType, Pointer)> = Vec::new();
     let mut filters: Vec<Filter> = Vec::new();
     for cursor in owner.list("filters", report) {
@@ -152,17 +151,21 @@ fn filters(
                 modifier(&settings, true, matches, report).map(Filter::RequestHeaderModifier)
             }
             FilterType::ResponseHeaderModifier => {
-                options.edits = edits::edits(&settings, report);
-                if allowed.is_some() && options.edits != HeaderEdits::default() {
+                let edits = Some(edits::edits(&settings, report))
+                    .filter(|edits| *edits != HeaderEdits::default());
+                if allowed.is_some() && edits.is_some() {
                     let problem = "`cookies` and `location` apply to the whole rule: move them to \
                                    the rule's `filters`";
                     settings.fail(report, problem);
                 }
-                modifier(&settings, false, matches, report).map(Filter::ResponseHeaderModifier)
+                let edits = edits.map(Box::new);
+                modifier(&settings, false, matches, report)
+                    .map(|own| Filter::ResponseHeaderModifier(HeaderModifier { edits, ..own }))
             }
             FilterType::RequestRedirect => {
-                options.redirect_url = redirect_url(&settings, allowed.is_some(), report);
-                redirect(&settings, matches, report).map(Filter::RequestRedirect)
+                let url = redirect_url(&settings, allowed.is_some(), report).map(Box::new);
+                redirect(&settings, matches, report)
+                    .map(|own| Filter::RequestRedirect(RequestRedirect { url, ..own }))
             }
             FilterType::UrlRewrite => {
                 url_rewrite(&settings, matches, report).map(Filter::UrlRewrite)
@@ -174,18 +177,13 @@ fn filters(
                 mirror::request_mirror(&settings, report).map(Filter::RequestMirror)
             }
             FilterType::Policy => policy::reference(&settings, report).map(Filter::Policy),
-            FilterType::QueryModifier => {
-                let is_mirror = |it: &&Filter| matches!(it, Filter::RequestMirror(_));
-                options.query = edits::query(&settings, matches, report).map(|it| QueryModifier {
-                    mirrors_before: filters.iter().filter(is_mirror).count(),
-                    ..it
-                });
-                Some(Filter::RequestHeaderModifier(HeaderModifier::default()))
-            }
+            FilterType::QueryModifier => edits::query(&settings, matches, report)
+                .map(Box::new)
+                .map(Filter::QueryModifier),
         };
         filters.extend(filter);
     }
-    (filters, options)
+    filters
 }
 
 /// Returns an error message if the two filter types cannot be in the same list.
@@ -269,6 +267,7 @@ pub(crate) fn modifier(
         report,
     );
     Some(HeaderModifier {
+        edits: None,
         set,
         add,
         remove,
@@ -418,6 +417,7 @@ fn redirect(
         );
     }
     Some(RequestRedirect {
+        url: None,
         scheme,
         hostname,
         path,

@@ -11,7 +11,6 @@ pub(crate) mod rewrite;
 
 use std::collections::BTreeMap;
 
-use super::options::{RouteSettings, RuleOptions};
 use super::session;
 use crate::Name;
 use crate::kinds::policy::parse as policy;
@@ -35,21 +34,11 @@ pub(crate) struct SeenInRoute {
     match_count: usize,
     matches: BTreeMap<String, Pointer>,
     names: BTreeMap<Name, Pointer>,
-    /// The index of the current rule.
-    index: u32,
-    options: BTreeMap<u32, RuleOptions>,
-    /// The [`RuleOptions::written_indexes`] of the current rule.
+    /// The index in the document of each match of the current rule, if one has several `methods`.
     written_indexes: Vec<u16>,
 }
 
 impl SeenInRoute {
-    /// Keeps the options of the current rule, if it has any.
-    pub(crate) fn keep(&mut self, options: RuleOptions) {
-        if options != RuleOptions::default() {
-            self.options.insert(self.index, options);
-        }
-    }
-
     /// Returns true if a policy may respond to the requests of a rule with these filters.
     pub(crate) fn may_respond(&self, filters: &[Filter]) -> bool {
         let is_policy = |filter: &Filter| matches!(filter, Filter::Policy(_));
@@ -58,7 +47,7 @@ impl SeenInRoute {
 }
 
 /// Parses a `Route` spec.
-pub(crate) fn route(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSettings> {
+pub(crate) fn route(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSpec> {
     spec_of(cursor, rule, report)
 }
 
@@ -67,7 +56,7 @@ pub(crate) fn spec_of(
     cursor: &Cursor<'_>,
     rule: fn(&Cursor<'_>, &mut SeenInRoute, &mut Report) -> Option<Rule>,
     report: &mut Report,
-) -> Option<RouteSettings> {
+) -> Option<RouteSpec> {
     let object = cursor.object(report)?;
     let hostnames = distinct(
         object.list("hostnames", report),
@@ -92,11 +81,7 @@ pub(crate) fn spec_of(
     };
     let rules = rule_fields
         .iter()
-        .zip(0..)
-        .filter_map(|(field, index)| {
-            seen.index = index;
-            rule(field, &mut seen, report)
-        })
+        .filter_map(|field| rule(field, &mut seen, report))
         .collect();
     if seen.match_count > ROUTE_MATCHES_MAX {
         field.fail(
@@ -107,15 +92,11 @@ pub(crate) fn spec_of(
             ),
         );
     }
-    let spec = RouteSpec {
+    Some(RouteSpec {
         hostnames,
         listeners,
         policies,
         rules,
-    };
-    Some(RouteSettings {
-        spec,
-        options: seen.options,
     })
 }
 
@@ -144,7 +125,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
         .get("name")
         .and_then(|field| rule_name(&field, seen, report));
     let matches = rule_matches(&object, matches::route_match, seen, report);
-    let (mut filters, mut options) = filters::of_rule(&object, matches.as_deref(), report);
+    let mut filters = filters::of_rule(&object, matches.as_deref(), report);
     let backends = object.list("backendRefs", report);
     let is_redirect = filters
         .iter()
@@ -156,11 +137,11 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
             "a rule with a RequestRedirect cannot have backendRefs",
         );
     }
-    if let Some(field) = object
+    let not_found = object
         .get("notFound")
-        .filter(|it| it.boolean(report) == Some(true))
-    {
-        options.is_not_found = true;
+        .filter(|field| field.boolean(report) == Some(true));
+    if let Some(field) = &not_found {
+        filters.push(Filter::NotFound);
         if is_redirect || !backends.is_empty() {
             field.fail(
                 report,
@@ -168,7 +149,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
             );
         }
     }
-    if backends.is_empty() && !is_redirect && !options.is_not_found && !seen.may_respond(&filters) {
+    if backends.is_empty() && !is_redirect && not_found.is_none() && !seen.may_respond(&filters) {
         report.warn(
             cursor.path(),
             "the rule has neither backendRefs nor a redirect, so it responds with 500",
@@ -179,23 +160,29 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
     };
     let backend_refs = backend_refs(cursor, &backends, "500", backend_filters, report);
     filters.extend(session::of_rule(&object, &backend_refs, report));
-    let timeouts = object.optional("timeouts", |field| timeouts(field, report).map(Box::new));
+    let mut timeouts = object.optional("timeouts", |field| timeouts(field, report).map(Box::new));
     let idle = object.get("timeouts").and_then(|it| it.peek("idle"));
-    options.idle_timeout = idle.and_then(|field| field.duration(report));
-    let of_backends = backend_refs.iter().flat_map(|backend| &backend.filters);
-    options.preserves_path = preserves_path(&object, filters.iter().chain(of_backends), report);
-    if let Some(field) = object
-        .get("literalPath")
-        .filter(|field| field.boolean(report) == Some(true))
-    {
-        options.has_literal_path = true;
-        if !options.preserves_path {
-            field.fail(report, "needs `preservePath: true`");
-        }
+    let idle = idle.and_then(|field| field.duration(report));
+    if let Some(Some(timeouts)) = &mut timeouts {
+        timeouts.idle = idle;
     }
-    options.written_indexes = std::mem::take(&mut seen.written_indexes);
-    options.bypasses = object.each("bypasses", Cursor::name, report);
-    seen.keep(options);
+    let of_backends = backend_refs.iter().flat_map(|backend| &backend.filters);
+    let preserves_path = preserves_path(&object, filters.iter().chain(of_backends), report);
+    let literal = object
+        .get("literalPath")
+        .filter(|field| field.boolean(report) == Some(true));
+    if preserves_path {
+        filters.push(Filter::PreservePath {
+            is_literal: literal.is_some(),
+        });
+    } else if let Some(field) = literal {
+        field.fail(report, "needs `preservePath: true`");
+    }
+    let written_indexes = std::mem::take(&mut seen.written_indexes);
+    filters.extend(
+        (!written_indexes.is_empty()).then(|| Filter::WrittenIndexes(written_indexes.into())),
+    );
+    filters.extend(bypasses(&object, report));
     let retry = object.optional("retry", |field| retry::retry(field, report).map(Box::new))?;
     let limits = object.optional("limits", |field| limits(field, report).map(Box::new));
     let rule = Rule {
@@ -209,6 +196,12 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
     };
     cors::check_rule(&rule, cursor.path(), report);
     Some(rule)
+}
+
+/// Parses a rule's `bypasses`.
+pub(crate) fn bypasses(rule: &Object<'_>, report: &mut Report) -> Option<Filter> {
+    let names: Box<[Name]> = rule.each("bypasses", Cursor::name, report);
+    (!names.is_empty()).then_some(Filter::Bypasses(names))
 }
 
 fn preserves_path<'f>(
@@ -239,7 +232,10 @@ fn limits(cursor: &Cursor<'_>, report: &mut Report) -> Option<RuleLimits> {
              remove the field to use the listener's limit",
         );
     }
-    Some(RuleLimits { max_request_body })
+    Some(RuleLimits {
+        max_request_body,
+        responses: None,
+    })
 }
 
 /// Parses the backends of the rule at `cursor`, using `filters` to parse each backend's filters.
@@ -387,6 +383,7 @@ fn timeouts(cursor: &Cursor<'_>, report: &mut Report) -> Option<Timeouts> {
     Some(Timeouts {
         request,
         backend_request,
+        idle: None,
     })
 }
 

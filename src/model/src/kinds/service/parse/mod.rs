@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::balancing;
-use super::options::{TCP, UDP, check_socket, socket_path};
+use super::options::{self, check_socket, socket_path};
 use super::schemes::split_url;
 use crate::intent::{self, Intent};
 use crate::kinds::{discovery, policy};
@@ -28,15 +28,16 @@ pub(super) const PROTOCOLS: [Protocol; 4] = [
 
 /// Parses a `Service` spec.
 pub(crate) fn service(cursor: &Cursor<'_>, report: &mut Report) -> Option<ServiceSpec> {
+    let spec = of_endpoints(cursor, report);
+    options::parse(cursor, spec, report)
+}
+
+/// Parses the fields that describe the endpoints and the connections to them.
+fn of_endpoints(cursor: &Cursor<'_>, report: &mut Report) -> Option<ServiceSpec> {
     let object = cursor.object(report)?;
     intent::check(&object, Intent::OF_SERVICES, report);
-    let protocols = PROTOCOLS.map(|protocol| (protocol.as_str(), protocol));
-    // The released type has no variant for TCP and UDP, whose checks of type HTTP use HTTP/1.1.
-    let protocols = [
-        &protocols[..],
-        &[(TCP, Protocol::Http1), (UDP, Protocol::Http1)],
-    ]
-    .concat();
+    let protocols = PROTOCOLS.into_iter().chain([Protocol::Tcp, Protocol::Udp]);
+    let protocols = Vec::from_iter(protocols.map(|protocol| (protocol.as_str(), protocol)));
     let protocol = object.choice("protocol", &protocols, report);
     let endpoints = endpoints(&object, protocol, report);
     let tls = protocol.and_then(|protocol| tls_of(&object, protocol, &endpoints, report));
@@ -65,6 +66,7 @@ pub(crate) fn service(cursor: &Cursor<'_>, report: &mut Report) -> Option<Servic
         overload: overload?,
         policies,
         load_balancing: load_balancing.map(Arc::new),
+        ..ServiceSpec::default()
     })
 }
 

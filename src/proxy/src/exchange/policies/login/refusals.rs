@@ -31,7 +31,7 @@ pub(in crate::exchange) fn sessions_of<'a>(
 ) -> impl Iterator<Item = Sessions<'a>> {
     let (table, host) = (&*routed.matched.snapshot, routed.admitted.authority.host());
     chain.iter().filter_map(move |attached| {
-        let login = table.modifiers_of(attached)?.login.as_ref()?;
+        let login = attached.spec()?.login.as_deref()?;
         Some(Sessions {
             table,
             policy: &attached.name,

@@ -49,7 +49,7 @@ impl Renewed {
 /// Returns true if a policy of `chain` renews its sessions.
 #[inline]
 pub(in crate::exchange) fn applies(table: &Snapshot, chain: &[AttachedPolicy]) -> bool {
-    let renewal = |attached| table.modifiers_of(attached)?.login.as_ref()?.renewal;
+    let renewal = |attached: &AttachedPolicy| attached.spec()?.login.as_ref()?.renewal;
     table.has_logins() && chain.iter().any(|it| renewal(it).is_some())
 }
 
