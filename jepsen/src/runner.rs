@@ -74,9 +74,7 @@ pub(crate) struct Finished {
 
 /// Runs a test and writes all its files.
 pub(crate) async fn run(request: &Request, test_env: &TestEnvironment) -> anyhow::Result<Finished> {
-    let time = humantime::format_rfc3339_millis(SystemTime::now())
-        .to_string()
-        .replace(':', "");
+    let time = format!("{:.3}", jiff::Timestamp::now()).replace(':', "");
     let directory = test_env.store.join(request.name()).join(time);
     std::fs::create_dir_all(&directory)
         .with_context(|| format!("create {}", directory.display()))?;

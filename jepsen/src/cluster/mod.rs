@@ -300,7 +300,12 @@ impl Cluster {
     /// after the clock jumps backwards.
     pub(crate) async fn clock_offset(&self, id: u32) -> Option<i64> {
         let table = self.get(id, "/v1/table").await?;
-        let published = humantime::parse_rfc3339_weak(table["publishedAt"].as_str()?).ok()?;
+        let published = SystemTime::from(
+            table["publishedAt"]
+                .as_str()?
+                .parse::<jiff::Timestamp>()
+                .ok()?,
+        );
         let seconds = |time: SystemTime| {
             time.duration_since(SystemTime::UNIX_EPOCH)
                 .ok()

@@ -39,7 +39,7 @@ const PREFIX: &str = "token-";
 
 fn sha256(text: &str) -> String {
     let digest = Sha256::digest(text);
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest)
 }
 
 fn id(token: u32) -> String {

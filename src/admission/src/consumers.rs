@@ -219,10 +219,7 @@ fn admitted(
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    Sha256::digest(bytes)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex::encode(Sha256::digest(bytes))
 }
 
 fn hash_password(plain: &str, stored: Option<&str>) -> Result<String, String> {

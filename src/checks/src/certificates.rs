@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgate_admission::Content;
+use raftgate_model::Timestamp;
 use raftgate_model::{Kind, Name, hostname};
 use raftgate_table::acme::DEFAULT;
 use raftgate_table::witness::FileListener;
@@ -17,13 +18,10 @@ pub(crate) const CHECKS: &[Check] = &[validity, coverage, issuers, overlaps];
 
 /// The maximum number of hosts or other certificates named in the warnings about one certificate.
 const NAMED_MAX: usize = 3;
-/// The end of the year 9999, which is the last time in X.509.
-const SECONDS_MAX: i64 = 253_402_300_799;
 
 /// Formats a Unix time.
 pub(crate) fn date(seconds: i64) -> String {
-    let since_epoch = Duration::from_secs(seconds.clamp(0, SECONDS_MAX).unsigned_abs());
-    humantime::format_rfc3339_millis(UNIX_EPOCH + since_epoch).to_string()
+    Timestamp::of_seconds(seconds).rfc3339_millis()
 }
 
 fn validity(change: &Change, found: &mut Findings) -> Option<()> {

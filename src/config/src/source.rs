@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use raftgate_model::text;
 use serde::de::Error as _;
 use toml::{Table, Value};
 
@@ -207,7 +208,7 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
         path: path.to_owned(),
         source,
     };
-    let text = String::from_utf8(fs::read(path).map_err(unreadable)?).map_err(|_| {
+    let text = text::read(&*fs::read(path).map_err(unreadable)?).map_err(|_| {
         let message = "the file is in another encoding; save it as UTF-8";
         unreadable(io::Error::new(io::ErrorKind::InvalidData, message))
     })?;

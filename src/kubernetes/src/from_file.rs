@@ -8,6 +8,7 @@ use raftgate_controllers::discovery::Options;
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::schema::walk::feature_level;
 use raftgate_model::spec::canonical;
+use raftgate_model::text;
 use raftgate_model::{
     Kind, Name, Operation, Precondition, ResourceKey, Revision, State, Transaction,
 };
@@ -41,7 +42,8 @@ pub(crate) async fn apply(leader: Leadership, options: Options) {
 
 async fn apply_one(leader: &Leadership, name: &str, path: &Path) -> Result<(), String> {
     let file = path.to_owned();
-    let text = tokio::task::spawn_blocking(move || std::fs::read_to_string(file)).await;
+    let text =
+        tokio::task::spawn_blocking(move || std::fs::File::open(file).and_then(text::read)).await;
     let text = text
         .map_err(|it| it.to_string())?
         .map_err(|it| it.to_string())?;

@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use jiff::civil::DateTime;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
@@ -69,6 +70,29 @@ impl Timestamp {
     /// Converts seconds since the Unix epoch, as in a certificate.
     pub fn of_seconds(seconds: i64) -> Timestamp {
         Timestamp(seconds.max(0).cast_unsigned().saturating_mul(1000))
+    }
+
+    /// Parses a time in RFC 3339 format that is not before 1970.
+    pub fn parse(text: &str) -> Option<Timestamp> {
+        let time: jiff::Timestamp = text.parse().ok()?;
+        time.as_millisecond().try_into().ok().map(Timestamp)
+    }
+
+    /// Formats the time as RFC 3339, in whole seconds.
+    pub fn rfc3339(self) -> String {
+        format!("{:.0}Z", self.in_utc())
+    }
+
+    /// Formats the time as RFC 3339, with milliseconds.
+    pub fn rfc3339_millis(self) -> String {
+        format!("{:.3}Z", self.in_utc())
+    }
+
+    /// Returns the date and time, but at most the last second that RFC 3339 can represent.
+    fn in_utc(self) -> DateTime {
+        const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+        const LAST_MILLIS: u64 = 253_402_300_799_000;
+        EPOCH.saturating_add(Duration::from_millis(self.0.min(LAST_MILLIS)))
     }
 
     /// Returns the whole seconds since the Unix epoch.

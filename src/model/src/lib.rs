@@ -59,6 +59,7 @@ pub mod step_verdict;
 pub mod template;
 #[cfg(test)]
 mod tests;
+pub mod text;
 pub mod trial;
 pub mod typography;
 pub mod units;

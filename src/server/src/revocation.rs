@@ -84,7 +84,7 @@ impl Server {
                     format!(
                         "The list of {issuer} on listener {} {verb} at {}. An expired list still applies, but \
                          lacks later revocations; get a new one from the CA.",
-                        options.name, humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(end.0))
+                        options.name, end.rfc3339()
                     )
                 }));
             }

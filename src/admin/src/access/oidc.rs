@@ -7,6 +7,7 @@ use std::sync::Arc;
 use raftgate_config::OidcConfig;
 use raftgate_model::Timestamp;
 use raftgate_model::spec::{ClaimPath, JwtMethod, KeySource, parse_policy};
+use raftgate_model::text;
 use raftgate_table::policy::{Checks, TokenError};
 use serde_json::{Value, json};
 use thiserror::Error;
@@ -53,7 +54,7 @@ impl Provider {
             "leeway": LEEWAY,
         });
         if let Some(path) = &config.ca {
-            let pem = std::fs::read_to_string(path);
+            let pem = std::fs::File::open(path).and_then(text::read);
             let pem = pem.map_err(|error| OidcError::Read(path.clone(), error))?;
             issuer["tls"] = json!({"caCertificates": pem});
         }

@@ -13,6 +13,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use raftgate_config::ConsoleLogin;
 use raftgate_model::spec::JwtMethod;
+use raftgate_model::text;
 use raftgate_observe::LogThrottle;
 use raftgate_upstream::{CodeFlow, LoginError, OpenIdClient, token_lifetime};
 use serde::Deserialize;
@@ -62,7 +63,7 @@ async fn step(
         verifier.ok_or_else(|| Problem::internal("the system provides no random numbers"))?;
     let secret = login
         .client_secret_file
-        .map(std::fs::read_to_string)
+        .map(|path| std::fs::File::open(path).and_then(text::read))
         .transpose();
     let secret = secret.map_err(|error| {
         Problem::internal(format!(
@@ -74,9 +75,7 @@ async fn step(
         checks: &shared.checks,
         tokens,
         tenants: &BTreeMap::new(),
-        secret: secret
-            .as_deref()
-            .map(|it| it.trim_start_matches('\u{feff}').trim()),
+        secret: secret.as_deref().map(str::trim),
         authentication: None,
         hosts: None,
     };

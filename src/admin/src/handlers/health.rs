@@ -193,7 +193,7 @@ async fn proxy_readiness(shared: &Shared, parts: &Parts, obstacle: Option<&str>)
         .open_breakers()
         .into_iter()
         .map(|(service, until)| {
-            let until = humantime::format_rfc3339_seconds(until);
+            let until = Timestamp::of(until).rfc3339();
             format!(
                 "service {service}: its breaker is open until {until} because too many requests \
                  failed"
@@ -305,7 +305,7 @@ fn excluded(
         .checked_sub(EXCLUDED_MAX)
         .filter(|more| *more > 0);
     let line = |(service, endpoint, report): (Name, EndpointId, ExclusionReport)| {
-        let since = humantime::format_rfc3339_seconds(report.since);
+        let since = Timestamp::of(report.since).rfc3339();
         format!(
             "service {service}: endpoint {endpoint} is {} since {since}: {}",
             report.exclusion.as_str(),

@@ -10,6 +10,7 @@ use itertools::Itertools as _;
 use raftgate_api as api;
 use raftgate_controllers::members::Reports;
 use raftgate_model::hostname::intersect;
+use raftgate_model::spec::format_duration;
 use raftgate_model::{Kind, ResourceKey, State};
 use raftgate_table::RouteOutline;
 use raftgate_table::impact::{
@@ -172,7 +173,7 @@ fn gaps(reports: &Reports<Samples>, period: Period, changed: &[ResourceKey]) -> 
         let nodes = crate::protocol::render::node_list(&ids);
         format!(
             "the records of {nodes} do not cover the period; the shortest covers only {}",
-            humantime::format_duration(Duration::from_secs(seconds))
+            format_duration(Duration::from_secs(seconds))
         )
     });
     let has_consumers = changed.iter().any(|key| key.kind == Kind::Consumer);

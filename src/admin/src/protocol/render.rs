@@ -148,14 +148,12 @@ pub(crate) fn resource_text(resource: &Resource, detail: Detail) -> String {
 
 /// Formats a timestamp as RFC 3339 with milliseconds.
 pub(crate) fn time(at: Timestamp) -> String {
-    // RFC 3339 cannot represent years after 9999.
-    let latest = Duration::from_secs(253_402_300_799);
-    system_time(UNIX_EPOCH + Duration::from_millis(at.0).min(latest))
+    at.rfc3339_millis()
 }
 
 /// Formats a system time as RFC 3339 with milliseconds.
 pub(crate) fn system_time(at: SystemTime) -> String {
-    humantime::format_rfc3339_millis(at).to_string()
+    Timestamp::of(at).rfc3339_millis()
 }
 
 pub(crate) use raftgate_base::clock::now;

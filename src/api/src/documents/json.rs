@@ -1,8 +1,9 @@
 //! A streaming reader for JSON documents.
 
 use std::cell::Cell;
-use std::io::{self, BufRead as _, BufReader, Cursor, Read};
+use std::io::{self, BufRead as _, BufReader, Read};
 
+use raftgate_model::text;
 use serde_json::Deserializer;
 
 use super::mistakes::explain_json_at;
@@ -12,9 +13,6 @@ use super::{Limits, ReadError, Sink};
 /// The size of the read buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// The byte order mark (U+FEFF), which some editors put at the start of a file.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-
 /// Passes the resources of all JSON documents to `sink`, and returns the number of documents.
 pub fn read_json<R: Read, S: Sink>(
     reader: R,
@@ -23,7 +21,7 @@ pub fn read_json<R: Read, S: Sink>(
 ) -> Result<usize, ReadError<S::Error>> {
     // JSON has no aliases, so the total number of values needs no separate limit.
     let budget = Budget::new(*limits, usize::MAX);
-    let reader = without_mark(reader).map_err(ReadError::Io)?;
+    let reader = buffered(reader);
     let last_byte = Cell::new(None);
     let mut deserializer = Deserializer::from_reader(Metered {
         reader,
@@ -53,20 +51,9 @@ pub fn read_json<R: Read, S: Sink>(
     }
 }
 
-/// Returns a buffered reader that skips a leading byte order mark.
-pub(super) fn without_mark<R: Read>(mut reader: R) -> io::Result<BufReader<impl Read>> {
-    let mut first = Vec::new();
-    reader
-        .by_ref()
-        .take(BYTE_ORDER_MARK.len() as u64)
-        .read_to_end(&mut first)?;
-    if first == BYTE_ORDER_MARK {
-        first.clear();
-    }
-    Ok(BufReader::with_capacity(
-        BUFFER_BYTES,
-        Cursor::new(first).chain(reader),
-    ))
+/// Returns a buffered reader for the text in `reader`.
+pub(super) fn buffered(reader: impl Read) -> BufReader<impl Read> {
+    BufReader::with_capacity(BUFFER_BYTES, text::decoded(reader))
 }
 
 /// A reader that fails once the byte budget is exhausted.

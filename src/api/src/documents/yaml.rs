@@ -14,7 +14,7 @@ use raftgate_model::typography::FENCE_ADVICE;
 use serde_norway::Deserializer;
 
 use super::flow::{DEPTH_MAX, too_deep_at};
-use super::json::without_mark;
+use super::json::buffered;
 use super::merge::Merging;
 use super::mistakes::{explain_yaml, fence_at, misplaced_space};
 use super::resources::{Budget, Reading};
@@ -30,7 +30,7 @@ pub fn read_yaml<R: Read, S: Sink>(
     let budget = Budget::new(*limits, limits.values_max);
     let mut sink = Merging(sink);
     let mut reading = Reading::new(&mut sink, &budget);
-    let reader = without_mark(reader).map_err(ReadError::Io)?;
+    let reader = buffered(reader);
     let mut splitter = Splitter {
         reader,
         text: Vec::new(),

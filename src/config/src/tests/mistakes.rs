@@ -115,15 +115,17 @@ fn mistakes_are_explained() {
 }
 
 #[test]
-fn other_encodings_are_explained() {
-    let utf16 = GOOD.encode_utf16().flat_map(u16::to_le_bytes);
-    for bytes in [
-        [0xff, 0xfe].into_iter().chain(utf16).collect(),
-        b"# caf\xe9".to_vec(),
-    ] {
+fn utf16_is_read_and_other_encodings_are_explained() {
+    let load_bytes = |bytes: &[u8]| {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, bytes).unwrap();
-        let error = load(Some(file.path()), BTreeMap::new(), Overrides::default()).unwrap_err();
-        assert!(error.to_string().contains("save it as UTF-8"), "{error}");
-    }
+        load(Some(file.path()), BTreeMap::new(), Overrides::default())
+    };
+    let marked = format!("\u{feff}{GOOD}");
+    load_bytes(&Vec::from_iter(
+        marked.encode_utf16().flat_map(u16::to_le_bytes),
+    ))
+    .unwrap();
+    let error = load_bytes(b"# caf\xe9").unwrap_err();
+    assert!(error.to_string().contains("save it as UTF-8"), "{error}");
 }

@@ -191,7 +191,7 @@ fn order_expiry(body: &[u8]) -> Option<Timestamp> {
     let expires = order["expires"]
         .as_str()
         .filter(|_| order["finalize"].is_string())?;
-    humantime::parse_rfc3339(expires).ok().map(Timestamp::of)
+    Timestamp::parse(expires)
 }
 
 /// Returns true for a directory on which `instant-acme` would panic.

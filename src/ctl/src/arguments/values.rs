@@ -80,10 +80,7 @@ pub(crate) fn stored_duration(text: &str) -> Result<String, String> {
 
 /// Parses the value of `--timeout`.
 pub fn timeout(text: &str) -> Result<Duration, String> {
-    // This flag has always accepted a few more unit names, such as `nanos`.
-    let timeout = units::duration(text)
-        .or_else(|| humantime::parse_duration(text).ok())
-        .ok_or(DURATION_EXPECTED)?;
+    let timeout = units::duration(text).ok_or(DURATION_EXPECTED)?;
     let allowed = Duration::from_millis(1)..=Duration::from_secs(30);
     if allowed.contains(&timeout) {
         Ok(timeout)
@@ -125,7 +122,7 @@ mod tests {
 
     #[test]
     fn flags_accept_all_spellings_of_a_duration() {
-        for text in ["1.5s", "1500 ms", "1.5 Seconds", "1s 500000000nanos"] {
+        for text in ["1.5s", "1500 ms", "1.5 Seconds", "1s 500000000ns"] {
             assert_eq!(timeout(text), Ok(Duration::from_millis(1_500)), "{text}");
         }
         for (text, stored) in [("90s", "90s"), ("1d", "24h"), ("1.5min", "1m30s")] {

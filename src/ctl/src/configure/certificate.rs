@@ -10,6 +10,7 @@ use raftgate_api::{
 };
 use raftgate_model::Kind;
 use raftgate_model::limits::DOCUMENT_BYTES_MAX;
+use raftgate_model::text::decoded;
 use reqwest::Method;
 use serde_json::json;
 
@@ -166,7 +167,7 @@ async fn set(
 
 fn read_pem(path: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
-    File::open(path)?
+    decoded(File::open(path)?)
         .take(DOCUMENT_BYTES_MAX as u64 + 1)
         .read_to_end(&mut bytes)?;
     ensure!(

@@ -8,6 +8,7 @@ use anyhow::{anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use raftgate_api::{Transaction, WriteResult};
+use raftgate_model::Timestamp;
 use raftgate_model::access::parse_lifetime;
 use raftgate_model::spec::{parse_expiry, with_colon};
 use reqwest::Method;
@@ -42,9 +43,7 @@ pub(crate) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
             )
             .map_err(|message| anyhow!("--expires {message}"))?;
             let end = lifetime
-                .map(|lifetime| {
-                    humantime::format_rfc3339_seconds(SystemTime::now() + lifetime).to_string()
-                })
+                .map(|lifetime| Timestamp::of(SystemTime::now() + lifetime).rfc3339())
                 .or(date);
             // The prefix lets tools recognise the key and prevents it from being parsed as an
             // option.

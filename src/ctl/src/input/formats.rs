@@ -5,6 +5,7 @@ use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
 
 use raftgate_api::documents::{Form, Limits, ResourceLocation, Sink, json_error_offset, read_yaml};
+use raftgate_model::text::decoded;
 use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Map, Value};
 
@@ -44,22 +45,11 @@ pub(crate) fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
 ///
 /// JSON needs its own parser, because the YAML parser rejects tabs and cannot stream one resource
 /// at a time.
-pub(crate) fn sniff<R: Read>(
-    mut text: R,
-    limits: &Limits,
-) -> io::Result<(bool, impl Read + use<R>)> {
+pub(crate) fn sniff<R: Read>(bytes: R, limits: &Limits) -> io::Result<(bool, impl Read + use<R>)> {
+    let mut text = decoded(bytes);
     let mut prefix = Vec::new();
     text.by_ref().take(SNIFFED_BYTES).read_to_end(&mut prefix)?;
-    if matches!(prefix[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "the file is in UTF-16; save it as UTF-8",
-        ));
-    }
-    let start = prefix
-        .strip_prefix("\u{feff}".as_bytes())
-        .unwrap_or(&prefix)
-        .trim_ascii_start();
+    let start = prefix.trim_ascii_start();
     if start.split(|byte| *byte == b'\n').any(|line| {
         TRAEFIK_TABLES
             .iter()

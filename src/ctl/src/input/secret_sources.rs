@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use raftgate_model::Kind;
 use raftgate_model::schema::walk;
 use raftgate_model::secret_text::HIDDEN;
+use raftgate_model::text::decoded;
 use serde_json::Value;
 use thiserror::Error;
 use zeroize::Zeroizing;
@@ -98,7 +99,11 @@ fn from_variable(name: &str) -> Result<String, Problem> {
 fn from_file(path: &Path) -> Result<String, Problem> {
     let mut bytes = Zeroizing::new(Vec::new());
     let length = File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .and_then(|file| {
+            decoded(file)
+                .take(FILE_BYTES_MAX + 1)
+                .read_to_end(&mut bytes)
+        })
         .map_err(|source| Problem::Unreadable {
             path: path.to_owned(),
             source,
@@ -110,14 +115,14 @@ fn from_file(path: &Path) -> Result<String, Problem> {
     secret_in(&bytes, origin)
 }
 
-/// Returns the secret without the byte order mark and the line ending that editors and `echo` add.
+/// Returns the secret without the line ending that editors and `echo` add.
 /// A secret of several lines, such as a PEM key, keeps its line endings.
 fn secret_in(bytes: &[u8], origin: String) -> Result<String, Problem> {
     let text = str::from_utf8(bytes).ok();
     let Some(text) = text.filter(|text| !text.contains('\0')) else {
         return Err(Problem::NotText(origin));
     };
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+
     if text.trim().is_empty() {
         return Err(Problem::Empty(origin));
     }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use raftgate_model::text::decoded;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
@@ -141,17 +142,14 @@ pub(super) fn read_key_bytes(path: &Path) -> Result<Vec<KeyBytes>, KeyFileError>
     let content = || KeyFileError::Content {
         path: path.to_owned(),
     };
-    file.take(FILE_BYTES_MAX + 1)
+    decoded(file)
+        .take(FILE_BYTES_MAX + 1)
         .read_to_string(&mut text)
         .map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => content(),
             _ => failed(error),
         })?;
-    let keys: Option<Vec<_>> = text
-        .trim_start_matches('\u{feff}')
-        .split_whitespace()
-        .map(decode)
-        .collect();
+    let keys: Option<Vec<_>> = text.split_whitespace().map(decode).collect();
     keys.filter(|keys| !keys.is_empty() && text.len() as u64 <= FILE_BYTES_MAX)
         .ok_or_else(content)
 }
@@ -159,12 +157,7 @@ pub(super) fn read_key_bytes(path: &Path) -> Result<Vec<KeyBytes>, KeyFileError>
 /// Decodes a 32-byte key from 64 hexadecimal digits, or from base64 with or without padding.
 fn decode(text: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
     let bytes = match text.len() == 2 * KEY_BYTES && text.is_ascii() {
-        true => {
-            let digits = (0..KEY_BYTES).map(|index| text.get(2 * index..2 * index + 2));
-            digits
-                .map(|pair| u8::from_str_radix(pair?, 16).ok())
-                .collect::<Option<Vec<u8>>>()?
-        }
+        true => hex::decode(text).ok()?,
         false => STANDARD
             .decode(text)
             .or_else(|_| STANDARD_NO_PAD.decode(text))

@@ -57,7 +57,7 @@ impl Key {
         derived(b"digest", material.as_mut())?;
         let digest = hmac::Key::new(hmac::HMAC_SHA256, material.as_ref());
         Ok(Key {
-            id: hex(&id),
+            id: hex::encode(&id),
             cipher,
             digest,
         })
@@ -69,7 +69,7 @@ impl Key {
         context.update(&(place.len() as u64).to_le_bytes());
         context.update(place);
         context.update(plain);
-        format!("hmac-sha256:{}", hex(context.sign().as_ref()))
+        format!("hmac-sha256:{}", hex::encode(context.sign().as_ref()))
     }
 
     /// Encrypts `plain` and returns the nonce, ciphertext and tag.
@@ -111,9 +111,4 @@ impl Key {
         text.truncate(length);
         Ok(text)
     }
-}
-
-/// Encodes `bytes` as lowercase hexadecimal.
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use raftgate_model::NodeId;
+use raftgate_model::Timestamp;
 use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -233,16 +234,18 @@ impl Validity {
             .map_or(0, |since| since.as_secs().try_into().unwrap_or(i64::MAX));
         let notice = (self.ends_at.saturating_sub(self.begins_at) / 4).min(NOTICE_SECONDS_MAX);
         match self {
-            Validity { ends_at, .. } if ends_at <= now => {
-                Some(format!("expired at {}: renew it", Instant(ends_at)))
-            }
+            Validity { ends_at, .. } if ends_at <= now => Some(format!(
+                "expired at {}: renew it",
+                Timestamp::of_seconds(ends_at).rfc3339()
+            )),
             Validity { begins_at, .. } if begins_at > now => Some(format!(
                 "is not valid until {}; check the system clock",
-                Instant(begins_at)
+                Timestamp::of_seconds(begins_at).rfc3339()
             )),
-            Validity { ends_at, .. } if ends_at.saturating_sub(notice) <= now => {
-                Some(format!("expires at {}: renew it", Instant(ends_at)))
-            }
+            Validity { ends_at, .. } if ends_at.saturating_sub(notice) <= now => Some(format!(
+                "expires at {}: renew it",
+                Timestamp::of_seconds(ends_at).rfc3339()
+            )),
             _ => None,
         }
     }
@@ -250,21 +253,6 @@ impl Validity {
 
 impl fmt::Display for Validity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", Instant(self.ends_at))
-    }
-}
-
-/// A Unix time in seconds that is displayed in RFC 3339 format.
-struct Instant(i64);
-
-impl fmt::Display for Instant {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // humantime cannot format years after 9999.
-        let seconds = u64::try_from(self.0).unwrap_or(0).min(253_402_300_799);
-        write!(
-            f,
-            "{}",
-            humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds))
-        )
+        write!(f, "{}", Timestamp::of_seconds(self.ends_at).rfc3339())
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use itertools::Itertools as _;
 use raftgate_ingress::MoveEffect;
+use raftgate_model::Timestamp;
 use raftgate_model::managed::ManagedBy;
 use serde_json::json;
 use tokio::time::Instant;
@@ -184,7 +185,7 @@ impl Events {
         let version = version.trim_start_matches('/');
         let known = self.reported.get(id).filter(|(known, _)| *known == message);
         let at = known.map_or_else(SystemTime::now, |(_, at)| *at);
-        let time = humantime::format_rfc3339_seconds(at).to_string();
+        let time = Timestamp::of(at).rfc3339();
         let uid = &object.metadata.uid;
         // The Events of one object must not replace each other.
         let has_own_topic = fault.reason == HARMFUL || self.openings.contains_key(id);

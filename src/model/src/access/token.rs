@@ -97,11 +97,7 @@ pub fn parse_sha256(text: &str) -> Result<Digest, &'static str> {
 }
 
 fn parse_hex(text: &str) -> Option<Digest> {
-    let digits = text.chars().map(|digit| digit.to_digit(16));
-    let digits: Vec<u32> = digits.take(65).collect::<Option<_>>()?;
-    let digits: [u32; 64] = digits.try_into().ok()?;
-    let byte = |index: usize| (digits[2 * index] * 16 + digits[2 * index + 1]) as u8;
-    Some(Digest(std::array::from_fn(byte)))
+    hex::FromHex::from_hex(text).ok().map(Digest)
 }
 
 /// Parses a token's lifetime, such as `30d`. Returns `None` for `never`.

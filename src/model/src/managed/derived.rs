@@ -52,10 +52,5 @@ pub fn validated(kind: Kind, spec: Value) -> Result<Value, InvalidField> {
 
 /// Returns 16 hexadecimal digits that depend on `text`.
 pub fn digest(text: &str) -> String {
-    Digest::of_parts([text.as_bytes()])
-        .0
-        .iter()
-        .take(8)
-        .map(|it| format!("{it:02x}"))
-        .collect()
+    hex::encode(&Digest::of_parts([text.as_bytes()]).0[..8])
 }

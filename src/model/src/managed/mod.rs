@@ -10,6 +10,7 @@ mod rules;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
+use crate::Timestamp;
 use memchr::memmem::Finder;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -192,8 +193,8 @@ pub fn age(route: &Resource) -> Revision {
         if owner.is_of_docker() {
             return Some(0);
         }
-        let created = humantime::parse_rfc3339(&owner.created_at?).ok()?;
-        Some(created.duration_since(UNIX_EPOCH).ok()?.as_secs())
+        let created = Timestamp::parse(&owner.created_at?)?;
+        Some(created.seconds().unsigned_abs())
     };
     seconds().map_or(route.created_revision, |it| Revision(AGES + it))
 }

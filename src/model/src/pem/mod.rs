@@ -9,6 +9,8 @@
 //! Text between blocks, such as the output of `openssl x509 -text`, is skipped. Lines that begin
 //! with `#` are skipped even if they contain a block. [`rustls::pki_types`] decodes the blocks.
 
+use std::io::Read as _;
+
 use memchr::memmem::find;
 use memchr::{memchr2, memchr2_iter};
 use rustls::pki_types::pem::{PemObject as _, SectionKind};
@@ -64,7 +66,8 @@ pub struct PemError {
 /// Fails if a block is incomplete or damaged, or contains certificates in an unsupported format.
 pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let mut certificates = Vec::new();
-    for block in Blocks::of(text)? {
+    let text = utf8(text);
+    for block in Blocks::of(&text) {
         let block = block?;
         if block.label == CERTIFICATE {
             certificates.extend(block.decode()?.map(|(_, der)| CertificateDer::from(der)));
@@ -83,7 +86,8 @@ pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
 /// Returns the decoded content of each block with this label, which rustls must know.
 pub(crate) fn blocks(text: &[u8], label: &str) -> Result<Vec<Vec<u8>>, PemError> {
     let mut found = Vec::new();
-    for block in Blocks::of(text)? {
+    let text = utf8(text);
+    for block in Blocks::of(&text) {
         let block = block?;
         if block.label == label {
             found.extend(block.decode()?.map(|(_, der)| der));
@@ -98,7 +102,8 @@ pub(crate) fn blocks(text: &[u8], label: &str) -> Result<Vec<Vec<u8>>, PemError>
 ///
 /// Fails if that key or an earlier block is incomplete or damaged.
 pub fn private_key(text: &[u8]) -> Result<Option<PrivateKeyDer<'static>>, PemError> {
-    for block in Blocks::of(text)? {
+    let text = utf8(text);
+    for block in Blocks::of(&text) {
         let block = block?;
         if block.label.ends_with("PRIVATE KEY")
             && !block.is_encrypted()
@@ -195,20 +200,21 @@ struct Blocks<'a> {
     line: usize,
 }
 
+/// Converts UTF-16, which PowerShell's `>` writes.
+fn utf8(bytes: &[u8]) -> Vec<u8> {
+    let mut text = Vec::with_capacity(bytes.len());
+    // Reading from memory cannot fail.
+    let _ = crate::text::decoded(bytes).read_to_end(&mut text);
+    text
+}
+
 impl<'a> Blocks<'a> {
-    fn of(text: &'a [u8]) -> Result<Blocks<'a>, PemError> {
-        // PowerShell's `>` writes UTF-16.
-        if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
-            return Err(PemError {
-                line: 1,
-                problem: "the text is UTF-16: save it as UTF-8 or ASCII".to_owned(),
-            });
-        }
-        Ok(Blocks {
+    fn of(text: &'a [u8]) -> Blocks<'a> {
+        Blocks {
             text,
             at: 0,
             line: 1,
-        })
+        }
     }
 
     fn rest(&self) -> &'a [u8] {

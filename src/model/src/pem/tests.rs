@@ -187,11 +187,13 @@ fn errors_name_the_line() {
             "{error}\n  expected line {line}: {words}"
         );
     }
-    let utf16: Vec<u8> = "\u{feff}x"
-        .encode_utf16()
-        .flat_map(u16::to_le_bytes)
-        .collect();
-    assert!(certificates(&utf16).unwrap_err().problem.contains("UTF-16"));
+}
+
+#[test]
+fn utf16_is_read() {
+    let text = "\u{feff}-----BEGIN X509 CRL-----\r\nAQID\r\n-----END X509 CRL-----\r\n";
+    let bytes = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    assert_eq!(blocks(&bytes, "X509 CRL").unwrap(), [[1, 2, 3]]);
 }
 
 #[test]

@@ -14,6 +14,7 @@ mod history;
 mod idempotency;
 mod refusal;
 mod staging;
+mod times;
 
 const START: u64 = 1_700_000_000_000;
 

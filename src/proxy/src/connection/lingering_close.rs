@@ -11,6 +11,7 @@ use std::time::Duration;
 use http::header::{CONTENT_LENGTH, DATE};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use raftgate_base::time;
+use raftgate_model::Timestamp;
 use raftgate_model::client_info;
 use raftgate_model::header_value;
 use raftgate_observe::AccessEntry;
@@ -169,7 +170,7 @@ impl Downstream {
             .record_unsuccessful(0.0, error.outcome());
 
         let entry = AccessEntry {
-            time: humantime::format_rfc3339_millis(time::wall()).to_string(),
+            time: Timestamp::of(time::wall()).rfc3339_millis(),
             node: metrics.node_id.get().cast_unsigned(),
             request_id: String::from_utf8_lossy(request_id.as_bytes()).into_owned(),
             client: self.peer().to_string(),

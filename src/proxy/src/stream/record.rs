@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use http::{Method, StatusCode};
 use raftgate_base::time;
+use raftgate_model::Timestamp;
 use raftgate_model::limits::UDP_LEVEL;
 use raftgate_model::spec::Logged;
 use raftgate_model::spec::StreamMode;
@@ -217,7 +218,7 @@ impl StreamRecord {
         };
         let rule = self.rule.as_ref().and_then(|(it, _)| it.rule.name.as_ref());
         AccessEntry {
-            time: humantime::format_rfc3339_millis(time::wall()).to_string(),
+            time: Timestamp::of(time::wall()).rfc3339_millis(),
             node: self.worker.metrics.node_id.get().cast_unsigned(),
             client: self.client.to_string(),
             peer: self.client.to_string(),

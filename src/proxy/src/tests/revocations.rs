@@ -7,6 +7,7 @@ use http_body_util::{BodyExt as _, Empty, StreamBody};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use raftgate_base::time;
 use raftgate_model::Kind::{Consumer, Policy, Service};
+use raftgate_model::Timestamp;
 use raftgate_model::{CommandBody, Digest, Name, Operation, ResourceKey, Transaction};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -101,8 +102,8 @@ fn each_kind_of_revocation_closes_exactly_its_websockets() {
     let by_password = websocket(&gateway, "Authorization: Basic Ym9iOnNlY3JldA==");
 
     let mut expiring = key("a", "expiring");
-    expiring["expiresAt"] = humantime::format_rfc3339(time::wall() + Duration::from_secs(2))
-        .to_string()
+    expiring["expiresAt"] = Timestamp::of(time::wall() + Duration::from_secs(2))
+        .rfc3339_millis()
         .into();
     gateway.put(&[
         (

@@ -37,11 +37,7 @@ const ATTRIBUTE_NAMES: [(&str, &str); 12] = [
 
 /// Returns the `X-Forwarded-Client-Cert` element for `certificate`.
 pub(super) fn element(certificate: &CertificateDer<'_>) -> HeaderValue {
-    let mut hash = String::from("Hash=");
-    for byte in Sha256::digest(certificate) {
-        // Writing to a string cannot fail.
-        let _ = write!(hash, "{byte:02x}");
-    }
+    let hash = format!("Hash={}", hex::encode(Sha256::digest(certificate)));
     let whole = match X509Certificate::from_der(certificate) {
         Ok((_, parsed)) => format!("{hash}{}", names(&parsed)),
         Err(_) => hash.clone(),
@@ -56,9 +52,7 @@ pub(super) fn element(certificate: &CertificateDer<'_>) -> HeaderValue {
 
 /// Extracts the certificate's properties that policies can match.
 pub(super) fn certificate_of(certificate: &CertificateDer<'_>) -> ClientCertificate {
-    let sha256 = Sha256::digest(certificate)
-        .iter()
-        .fold(String::new(), |digits, byte| format!("{digits}{byte:02x}"));
+    let sha256 = hex::encode(Sha256::digest(certificate));
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
         return ClientCertificate {
             sha256,

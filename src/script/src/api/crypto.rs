@@ -19,12 +19,7 @@ fn algorithm(name: &str) -> Result<hmac::Algorithm> {
 
 fn encoded(lua: &Lua, bytes: &[u8], encoding: Option<&str>) -> Result<LuaString> {
     match encoding.unwrap_or("hex") {
-        "hex" => lua.create_string(
-            bytes
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect::<String>(),
-        ),
+        "hex" => lua.create_string(hex::encode(bytes)),
         "base64" => lua.create_string(STANDARD.encode(bytes)),
         "raw" => lua.create_string(bytes),
         _ => Err(Error::runtime("the encoding must be hex, base64 or raw")),

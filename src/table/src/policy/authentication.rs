@@ -321,7 +321,7 @@ pub(super) fn is_token(text: &str) -> bool {
 }
 
 pub(super) fn key_credential(key: &str) -> Credential {
-    Credential::ApiKey(hexadecimal(&Sha256::digest(key.as_bytes())).into())
+    Credential::ApiKey(hex::encode(Sha256::digest(key.as_bytes())).into())
 }
 
 fn api_key<'q>(
@@ -478,13 +478,4 @@ pub(super) fn names_of(
         .chain([CertificateName::Subject(
             client_certificate.subject.as_str().into(),
         )])
-}
-
-/// Encodes bytes as lowercase hexadecimal digits.
-pub(super) fn hexadecimal(bytes: &[u8]) -> String {
-    let pairs: Vec<[u8; 2]> = bytes
-        .iter()
-        .map(|byte| [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)]))
-        .collect();
-    String::from_utf8(pairs.into_flattened()).unwrap_or_default()
 }

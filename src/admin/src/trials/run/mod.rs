@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use raftgate_model::NodeId;
+use raftgate_model::spec::format_duration;
 use raftgate_model::trial::{
     Cause, ExcessResponse, Judged, Point, Progress, ROUTES_MAX, Response, SUCCESSES_MIN, Settings,
     Symptom, Tally, TrialId, Verdict,
@@ -268,7 +269,7 @@ impl Run {
             }
             Response::BROKEN => "get a broken response".to_owned(),
             Response::GOOD | Response::LATE | Response::MISSING => {
-                let limit = humantime::format_duration(self.settings.slow_after);
+                let limit = format_duration(self.settings.slow_after);
                 format!("get no response within {limit}")
             }
             Response(status) => format!("get {status}"),

@@ -8,6 +8,7 @@ use http::Request;
 use http::header::InvalidHeaderValue;
 use itertools::Itertools as _;
 use raftgate_identity::tls::acme::hmac_sha256;
+use raftgate_model::Timestamp;
 use raftgate_model::header_value;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -18,10 +19,6 @@ pub(super) struct Key {
     pub(super) secret: Zeroizing<String>,
     /// The token of a temporary key.
     pub(super) session: Option<Zeroizing<String>>,
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).join("")
 }
 
 impl Key {
@@ -78,7 +75,7 @@ impl Key {
     ) -> Result<(), InvalidHeaderValue> {
         let url = request.uri().clone();
         let host = url.authority().map_or("", |it| it.as_str());
-        let time = humantime::format_rfc3339_seconds(now).to_string();
+        let time = Timestamp::of(now).rfc3339();
         let time = time.replace(['-', ':'], "");
         let mut headers = vec![("host", host), ("x-amz-date", time.as_str())];
         headers.extend(
@@ -96,13 +93,13 @@ impl Key {
                 .iter()
                 .map(|(name, value)| format!("{name}:{value}\n"))
                 .join(""),
-            hex(&Sha256::digest(request.body())),
+            hex::encode(&Sha256::digest(request.body())),
         );
         let day = time.split('T').next().unwrap_or_default();
         let scope = format!("{day}/{}/route53/aws4_request", region(host));
         let text = format!(
             "AWS4-HMAC-SHA256\n{time}\n{scope}\n{}",
-            hex(&Sha256::digest(canonical))
+            hex::encode(&Sha256::digest(canonical))
         );
         let mut key = Zeroizing::new(format!("AWS4{}", *self.secret).into_bytes());
         for part in scope.split('/') {
@@ -111,7 +108,7 @@ impl Key {
         let authorization = format!(
             "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={names}, Signature={}",
             self.id,
-            hex(&hmac_sha256(&key, &text))
+            hex::encode(&hmac_sha256(&key, &text))
         );
         headers.push(("authorization", &authorization));
         for (name, value) in headers {
@@ -142,7 +139,7 @@ mod tests {
         let path = "/2013-04-01/hostedzone/Z1/rrset?maxitems=1&name=a%2Ab.example.";
         let request = Request::post(format!("https://route53.amazonaws.com{path}"));
         let mut request = request.body(Bytes::from("<a/>")).unwrap();
-        let now = humantime::parse_rfc3339("2026-01-02T03:04:05Z").unwrap();
+        let now = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(1_767_323_045);
         Key::parse(key).unwrap().sign(&mut request, now).unwrap();
         let signature = "=ebe3612aba2d2010f3a8bfab8fc9378fab6c18ab39ad2dc0dff168fdc9603ba4";
         assert!(

@@ -26,6 +26,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use raftgate_config::ProviderCredentials;
 use raftgate_model::acme::{Challenge, DnsSettings, RecordWriter};
 use raftgate_model::spec::{ChallengeKind, DnsKey, DnsProvider, Webhook};
+use raftgate_model::text::decoded;
 use raftgate_upstream::dns::{RecordResolver, RecordSource as _, signed};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -96,10 +97,10 @@ async fn read_credentials(
 async fn read_secret(file: PathBuf) -> std::io::Result<Zeroizing<String>> {
     let read = tokio::task::spawn_blocking(move || {
         let mut text = Zeroizing::new(String::new());
-        std::fs::File::open(file)?
+        decoded(std::fs::File::open(file)?)
             .take(CREDENTIALS_BYTES_MAX)
             .read_to_string(&mut text)?;
-        Ok(text.trim_start_matches('\u{feff}').trim().to_owned().into())
+        Ok(text.trim().to_owned().into())
     });
     read.await?
 }

@@ -7,10 +7,11 @@
 //!   `--prune` would delete routes.
 
 use anyhow::bail;
-use humantime::format_rfc3339_seconds;
+
 use parking_lot::Mutex;
 use raftgate_api::Table;
 use raftgate_model::Kind;
+use raftgate_model::Timestamp;
 
 use crate::client::{CallError, Client};
 use crate::configure::stored::find;
@@ -129,7 +130,7 @@ fn describe(route: &Created) -> String {
     format!(
         "{} {namespace}/{name} (created {})",
         route.kind,
-        format_rfc3339_seconds(route.at)
+        Timestamp::of(route.at).rfc3339()
     )
 }
 

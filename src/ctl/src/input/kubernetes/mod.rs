@@ -23,6 +23,7 @@ mod parents;
 use std::collections::BTreeMap;
 
 use raftgate_model::Name;
+use raftgate_model::Timestamp;
 use raftgate_model::managed::{ObjectType, RuleConverter};
 use serde_json::{Map, Value, json};
 
@@ -175,7 +176,8 @@ impl Kubernetes {
             .get("creationTimestamp")
             .and_then(Value::as_str)
             .filter(|_| !is_stream);
-        if let Some(at) = created.and_then(|text| humantime::parse_rfc3339_weak(text).ok()) {
+        if let Some(at) = created.and_then(Timestamp::parse) {
+            let at = std::time::UNIX_EPOCH + std::time::Duration::from_millis(at.0);
             self.conflicts.add(source_kind, &name, at, &spec);
         }
         Ok(Some(((*served).to_owned(), name, spec)))

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use itertools::Itertools as _;
+use raftgate_model::text::decoded;
 
 use super::causes::Found;
 use super::plan::masked;
@@ -66,7 +67,7 @@ fn line(found: &Found<'_>) -> String {
 
 /// Removes repeated spaces, and a comment at the end.
 fn normalised(line: &str) -> String {
-    let mut words = line.trim_start_matches('\u{feff}').split_whitespace();
+    let mut words = line.split_whitespace();
     words
         .next()
         .into_iter()
@@ -82,7 +83,7 @@ impl Accepted {
                 ensure!(may_be_new, "it does not exist; --accept creates it")
             }
             file => {
-                let length = file?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
+                let length = decoded(file?).take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
                 ensure!(length as u64 <= BYTES_MAX, "it is larger than 64 MiB");
             }
         }

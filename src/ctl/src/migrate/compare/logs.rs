@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use flate2::read::MultiGzDecoder;
 use raftgate_model::secret_text::masked;
+use raftgate_model::text::decoded;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -84,9 +85,7 @@ pub(super) fn read_file(path: &Path, plan: &mut Plan<'_>) -> anyhow::Result<()> 
 fn peek(mut input: impl Read) -> io::Result<(Vec<u8>, impl Read)> {
     let mut start = Vec::new();
     input.by_ref().take(64).read_to_end(&mut start)?;
-    if start.starts_with("\u{feff}".as_bytes()) {
-        start.drain(..3);
-    }
+
     Ok((start.clone(), Cursor::new(start).chain(input)))
 }
 
@@ -97,10 +96,7 @@ pub(super) fn read(input: impl Read, plan: &mut Plan<'_>) -> anyhow::Result<()> 
     } else {
         Box::new(input)
     };
-    let (mut start, input) = peek(input)?;
-    if matches!(start[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-        bail!("the file is in UTF-16; save it as UTF-8");
-    }
+    let (mut start, input) = peek(decoded(input))?;
     start.retain(|byte| !byte.is_ascii_whitespace());
     let input = BufReader::new(input);
     if !start.starts_with(br#"{"log":{"#) {

@@ -54,7 +54,9 @@ fn every_format_is_read_as_people_save_it() {
     }
     let har = r#"{ "log": {"entries": [{"request": {"method": "GET", "url": "http://a.test"}}]}}"#;
     assert_eq!(planned("", har), "a.test/");
-    assert!(planned("", b"\xff\xfe/\0").contains("UTF-16"));
+    let wide = format!("\u{feff}{har}");
+    let wide = Vec::from_iter(wide.encode_utf16().flat_map(u16::to_le_bytes));
+    assert_eq!(planned("", wide), "a.test/");
     assert!(planned("", "server {").contains("not an access log"));
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use raftgate_model::Timestamp;
 use serde_json::{Value, json};
 
 use crate::translation::{Checked, Fault};
@@ -35,7 +36,7 @@ impl Conditions {
         let unchanged = position
             .map(|it| &self.all[it])
             .filter(|it| it["status"] == status);
-        let now = || json!(humantime::format_rfc3339_seconds(SystemTime::now()).to_string());
+        let now = || json!(Timestamp::of(SystemTime::now()).rfc3339());
         let condition = json!({
             "type": name,
             "status": status,

@@ -6,6 +6,7 @@ pub(crate) mod spec;
 
 use std::collections::BTreeSet;
 
+use crate::Timestamp;
 use serde_json::Value;
 
 use self::chain::Chain;
@@ -17,9 +18,6 @@ use crate::schema::cursor::{Cursor, Object, parse};
 use crate::schema::host::hostname_or_wildcard;
 use crate::schema::report::{FieldError, Parsed, Report};
 use crate::schema::secret::secret;
-
-/// The last second of the year 9999 in Unix time. RFC 3339 cannot represent later times.
-const LAST_SECOND: u64 = 253_402_300_799;
 
 pub(super) static KIND: KindInfo = KindInfo {
     code: 4,
@@ -120,8 +118,5 @@ fn expiry(spec: &Value) -> String {
     if spec.get("acme").is_some() {
         return "automatic".to_owned();
     }
-    of_chain(spec, |chain| {
-        let seconds = u64::try_from(chain.end()).unwrap_or(0).min(LAST_SECOND);
-        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
-    })
+    of_chain(spec, |chain| Timestamp::of_seconds(chain.end()).rfc3339())
 }

@@ -46,8 +46,7 @@ impl Subject<'_> {
                 Subject::Header(name)
             };
         };
-        let byte = |pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-        let bytes = Vec::from_iter(digits.as_bytes().chunks(2).filter_map(byte));
+        let bytes = hex::decode(digits).unwrap_or_default();
         Subject::Field(String::from_utf8_lossy(&bytes).into_owned())
     }
 
@@ -64,7 +63,7 @@ impl Subject<'_> {
 
     /// Returns the header that stands for the field at a JSON pointer.
     pub fn name_of_field(pointer: &str) -> Option<HeaderName> {
-        let digits = String::from_iter(pointer.bytes().map(|byte| format!("{byte:02x}")));
+        let digits = hex::encode(pointer);
         HeaderName::from_bytes([FIELD_PREFIX, &digits].concat().as_bytes()).ok()
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raftgate_base::time;
 use raftgate_model::Name;
+use raftgate_model::Timestamp;
 use raftgate_observe::{AccessEntry, RequestOutcome, Requester, Span, Tailed};
 use raftgate_table::Service;
 
@@ -103,7 +104,7 @@ impl ExchangeRecord {
     fn entry(&mut self, log: LogFields, duration: f64) -> AccessEntry {
         let name_of = |service: &Arc<Service>| service.id.name.as_str().to_owned();
         AccessEntry {
-            time: humantime::format_rfc3339_millis(time::wall()).to_string(),
+            time: Timestamp::of(time::wall()).rfc3339_millis(),
             node: (self.connection.worker().metrics.node_id.get()).cast_unsigned(),
             request_id: String::from_utf8_lossy(self.request_id().as_bytes()).into_owned(),
             trace_id: log.trace_id,

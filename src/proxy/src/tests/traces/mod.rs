@@ -235,10 +235,6 @@ fn attributes(all: &[KeyValue]) -> BTreeMap<String, String> {
         .collect()
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[test]
 fn a_span_describes_a_request_with_its_template_captures() {
     let runtime = runtime();
@@ -256,9 +252,12 @@ fn a_span_describes_a_request_with_its_template_captures() {
     ));
     assert_eq!(status(&response), 200);
     let span = collector.span();
-    let own = hex(&collector.children(&span)[0].span_id);
+    let own = hex::encode(&collector.children(&span)[0].span_id);
     assert_eq!(
-        (hex(&span.trace_id), hex(&span.parent_span_id)),
+        (
+            hex::encode(&span.trace_id),
+            hex::encode(&span.parent_span_id)
+        ),
         (TRACE.to_owned(), PARENT.to_owned())
     );
     let seen = &backend.seen()[0].bytes;
@@ -420,8 +419,8 @@ fn the_sampling_decision_of_an_incoming_trace_is_respected() {
         field(&seen[3], "traceparent"),
         Some(&*format!(
             "00-{}-{}-01",
-            hex(&span.trace_id),
-            hex(&collector.children(&span)[0].span_id)
+            hex::encode(&span.trace_id),
+            hex::encode(&collector.children(&span)[0].span_id)
         ))
     );
     assert_eq!(attributes(&span.attributes)["url.path"], "/users/4");

@@ -76,7 +76,7 @@ fn each_call_and_each_attempt_is_a_span_and_the_parent_of_its_service() {
     );
     let parents = [(&helper, 0), (&helper, 1), (&backend, 0), (&backend, 1)];
     for (step, (service, index)) in steps.iter().zip(parents) {
-        assert_eq!(hex(&step.span_id), parent_seen_by(service, index));
+        assert_eq!(hex::encode(&step.span_id), parent_seen_by(service, index));
         assert_eq!(
             field(&service.seen()[index].bytes, "tracestate"),
             Some("a=b")
@@ -225,9 +225,9 @@ fn a_filter_can_keep_a_format_from_the_backend() {
     );
     traced.get("/", &format!("B3: {TRACE}-{PARENT}-1\r\n"));
     let request = traced.collector.span();
-    let attempt = hex(&traced.collector.children(&request)[0].span_id);
+    let attempt = hex::encode(&traced.collector.children(&request)[0].span_id);
     let seen = &backend.seen()[0].bytes;
-    assert_eq!(hex(&request.parent_span_id), PARENT);
+    assert_eq!(hex::encode(&request.parent_span_id), PARENT);
     assert_eq!(
         ["traceparent", "b3", "x-b3-traceid", "x-b3-spanid"].map(|name| field(seen, name)),
         [None, None, Some(TRACE), Some(&attempt)]

@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use crate::policy::authentication::hexadecimal;
 use crate::{RequestView, Snapshot};
 
 const KEY: &str = "8SxLpGq4kWn0ZbHyEvUc";
@@ -26,7 +25,7 @@ fn table(first: Value, second: Value) -> Arc<Snapshot> {
 }
 
 fn table_with_errors(first: Value, second: Value) -> Arc<Snapshot> {
-    let hash = hexadecimal(&Sha256::digest(KEY));
+    let hash = hex::encode(Sha256::digest(KEY));
     let password = bcrypt::hash("engine", 4).unwrap();
     let consumer = json!({
         "groups": ["gold"], "apiKeys": [{"name": "ci", "key": {"hash": hash, "secretDigest": "d"}}],

@@ -34,7 +34,7 @@ fn resource(kind: Kind, owner: &str, name: &str, mut spec: Value) -> (Kind, Stri
 
 /// Returns an owner's consumer, and its policies `login` and `staff`.
 fn resources(owner: &str, key: &str, signer: &Signer) -> [(Kind, String, Value); 3] {
-    let key = json!({"hash": hexadecimal(&Sha256::digest(key)), "secretDigest": "d"});
+    let key = json!({"hash": hex::encode(Sha256::digest(key)), "secretDigest": "d"});
     let consumer = json!({"groups": ["staff"], "apiKeys": [{"name": "ci", "key": key}]});
     let issuer = json!({"issuer": ISSUER, "audiences": ["orders"], "keys": {"keys": [signer.jwk()]},
         "groupsClaim": "groups"});

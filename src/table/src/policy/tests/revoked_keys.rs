@@ -8,7 +8,7 @@ use crate::tests::documents::{apply, put};
 
 #[tokio::test]
 async fn a_revoked_key_stops_working_although_a_consumer_still_has_it() {
-    let hash = hexadecimal(&Sha256::digest(KEY));
+    let hash = hex::encode(Sha256::digest(KEY));
     let with_key = json!({"apiKeys": [{"name": "ci", "key": {"hash": hash, "secretDigest": "d"}}]});
     let policy = json!({"authentication": {"apiKey": {}}});
     let decide = async |table: &Arc<Snapshot>| {
