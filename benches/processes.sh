@@ -9,6 +9,3 @@ stop() {
     pids=()
 }
 trap 'stop; rm -rf "$work"' EXIT
-
-# ticks PID: its CPU time in clock ticks.
-ticks() { awk '{print $14 + $15}' "/proc/$1/stat"; }

@@ -52,19 +52,6 @@ NGINX
     nginx -c "$work/nginx.conf" & pids+=($!)
 }
 
-# cpu_per_request PID URL: the microseconds of CPU time that the process needs for a request of wrk.
-cpu_per_request() {
-    local before count ticks='{print $14 + $15}'
-    before=$(awk "$ticks" "/proc/$1/stat")
-    count=$(wrk -t 1 -c 16 -d 2s "$2" | awk '/requests in/ {print $1}')
-    awk "BEGIN {printf \"%.1f\", ($(awk "$ticks" "/proc/$1/stat") - $before) * 1000000 / $(getconf CLK_TCK) / $count}"
-}
-
-# median_ratio TITLE: of five lines with the costs of raftgate and nginx, the one with the median ratio.
-median_ratio() {
-    awk '{printf "%.2f raftgate %s µs, nginx %s µs\n", $1 / $2, $1, $2}' | sort -n | sed -n "3s/^/$1, median round: /p"
-}
-
 # start_nodes PROGRAM TOML MORE: three nodes, with this at the beginning of their configuration and what `MORE ID` prints at its end.
 start_nodes() {
     local program id
