@@ -53,7 +53,8 @@ def main() -> None:
     tests = ignored_tests(Path(sys.argv[1]).read_text())
     plan = subprocess.check_output([root / ".ci/long", "--plan"], text=True)
     commands = (root / ".ci/run").read_text() + plan
-    scenarios = {(path.parts[-3], path.stem) for path in root.glob("tests/*/scenarios/*") if path.is_file()}
+    areas = [support.parent for support in root.glob("tests/scenarios/*/support")]
+    scenarios = {(area.name, path.stem) for area in areas for path in area.iterdir() if path.suffix in (".sh", ".py", ".mjs")}
     slow = [(target, name) for target, name, is_slow in tests if is_slow]
     if found := problems(commands, slow, scenarios) + unchecked_filters(plan):
         sys.exit("\n".join([*found, "correct .ci/run or .ci/long-steps.sh"]))

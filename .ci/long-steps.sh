@@ -232,18 +232,18 @@ step_upgrades() {
 step_packages() {
     after build format-1
     needs dpkg-dev compose kubernetes debootstrap systemd-container acme
-    check tests/packages/installed.sh "$PROGRAM"
-    check tests/packages/manifests.sh "$PROGRAM"
-    check tests/packages/service.sh "$PROGRAM"
-    check tests/packages/debian.sh "$PROGRAM" target/format-1/bin/raftgate
+    check tests/scenarios/packages/installed.sh "$PROGRAM"
+    check tests/scenarios/packages/manifests.sh "$PROGRAM"
+    check tests/scenarios/packages/service.sh "$PROGRAM"
+    check tests/scenarios/packages/debian.sh "$PROGRAM" target/format-1/bin/raftgate
 }
 
 step_containers() {
     after build
     needs guest qemu-system-x86
-    check tests/packages/containers.sh "$PROGRAM" target/guest
-    check tests/packages/containers.sh "$PROGRAM" target/guest labels.sh
-    check tests/packages/containers.sh "$PROGRAM" target/guest engines.sh
+    check tests/scenarios/packages/containers.sh "$PROGRAM" target/guest
+    check tests/scenarios/packages/containers.sh "$PROGRAM" target/guest labels.sh
+    check tests/scenarios/packages/containers.sh "$PROGRAM" target/guest engines.sh
 }
 
 # ---- Kubernetes
@@ -325,13 +325,13 @@ step_known-bugs() {
 step_slow-machines() {
     after build
     needs etcd strace
-    check benches/slow_machines.py "$PROGRAM"
+    check tests/scenarios/stress/slow_machines.py "$PROGRAM"
 }
 
 step_bad-links() {
     after build
     needs etcd
-    check benches/bad_links.py "$PROGRAM"
+    check tests/scenarios/stress/bad_links.py "$PROGRAM"
 }
 
 step_slow-links() {
@@ -354,7 +354,7 @@ step_peers() {
     needs haproxy nginx-light libnginx-mod-stream caddy wrk nghttp2-client ngtcp2-client
     check tests/run listeners next_to_haproxy udp_flood udp_next_to_nginx
     check benches/delay.py "$PROGRAM"
-    check benches/scale.py "$PROGRAM" churn --nodes 8 --seconds 30 --ephemeral-timeout 10
+    check tests/scenarios/stress/scale.py "$PROGRAM" churn --nodes 8 --seconds 30 --ephemeral-timeout 10
     check env PATH="$PATH:$PWD/target/long" benches/compare.py "$PROGRAM" --peers HAProxy nginx Caddy floor --rounds 1 --seconds 1
 }
 

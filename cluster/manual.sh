@@ -6,4 +6,4 @@ mkdir -p "$1"
 directory=$(realpath "$1")
 cd "$(dirname "$0")/.."
 cp -R --parents --no-preserve=mode {README,CHANGELOG,CONTRIBUTING,SECURITY}.md LICENSE docs cluster/{monitoring,chart/values.yaml,debian/raftgate.service} \
-    {benches,jepsen}/*.md jepsen/results tests/kubernetes/{README.md,conformance-report.yaml} "$directory"
+    {benches,jepsen}/*.md jepsen/results tests/scenarios/kubernetes/{README.md,conformance-report.yaml} "$directory"
