@@ -26,8 +26,9 @@ fn pages() -> Vec<PathBuf> {
         "benches",
         "jepsen",
         "tests",
-        "tests/http3",
-        "tests/kubernetes",
+        "tests/scenarios/http3",
+        "tests/scenarios/kubernetes",
+        "tests/scenarios/stress",
     ]
     .map(in_repository);
     let files = folders

@@ -1,4 +1,4 @@
-//! Tests Docker with engines that replay a recorded container. `tests/packages` has the real engine.
+//! Tests Docker with engines that replay a recorded container. `tests/scenarios/packages` has the real engine.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,5 +1,5 @@
 //! Tests the issuers' documents, and the choice among stored and issued certificates. The orders
-//! themselves are tested with real CAs in `tests/acme`.
+//! themselves are tested with real CAs in `tests/scenarios/acme`.
 
 use raftgate_identity::secrets::Keyring;
 use raftgate_model::Stored as _;

@@ -1,4 +1,4 @@
-//! Tests the status, traffic, tail and audit of one node. `tests/console` uses several.
+//! Tests the status, traffic, tail and audit of one node. `tests/scenarios/console` uses several.
 
 use std::time::SystemTime;
 

@@ -1,4 +1,4 @@
-//! Tests `sessionPersistence`. `tests/console` does so with a browser and three nodes.
+//! Tests `sessionPersistence`. `tests/scenarios/console` does so with a browser and three nodes.
 
 use std::net::SocketAddr;
 

@@ -107,7 +107,9 @@ fn requests_from_aioquic_get_the_same_verdicts() {
                 "PYTHONPATH",
                 raftgate_testing::in_repository("target/aioquic"),
             )
-            .arg(raftgate_testing::in_repository("tests/http3/verdicts.py"))
+            .arg(raftgate_testing::in_repository(
+                "tests/scenarios/http3/support/verdicts.py",
+            ))
             .args([
                 gateway.address.ip().to_string(),
                 gateway.address.port().to_string(),
