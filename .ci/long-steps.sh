@@ -9,6 +9,9 @@ optimised=(--locked --profile long)
 export PROGRAM=$PWD/target/long/raftgate
 # A future version, with the known bugs and the crash points.
 next=target/long/raftgate-next
+# The previous release, from which the upgrades start.
+previous=target/previous/bin/raftgate
+# The fault-injection suite.
 suite=target/long/raftgate-jepsen
 # Followed by filters, these commands run the tests whose reason starts with "slow".
 slow_units=(.ci/cargo-test --locked --lib -- --ignored)
@@ -44,16 +47,9 @@ step_build-next() {
 
 step_release() { must cargo build --locked --release -p raftgate -p raftgate-load; }
 
-# Usage: build_old COMMIT NAME. The program is target/NAME/bin/raftgate.
-# The releases share one build folder, so that they compile their common dependencies once.
-build_old() { must cargo install --locked --debug --git "file://$PWD" --rev "$1" --root "target/$2" --target-dir target/old raftgate; }
-step_format-1() { build_old 37aaf08 format-1; }
-step_level-11() { build_old a0c6888 level-11; }
-step_level-18() { build_old 108c8a2b level-18; }
-step_level-27() { build_old bf99c33c level-27; }
-step_level-36() { build_old b786f3c4 level-36; }
-step_level-42() { build_old 2245c0c5 level-42; }
-step_level-45() { build_old 3f1cacf6 level-45; }
+step_build-previous() {
+    must cargo install --locked --debug --git "file://$PWD" --rev "$(<.ci/previous-release)" --root target/previous --target-dir target/old raftgate
+}
 
 # ---- the sources, and the tests in Rust
 
@@ -141,12 +137,12 @@ step_registries() {
 # ---- scenarios
 
 step_console() {
-    after build format-1
+    after build build-previous
     needs browser wrk nginx-light
     check tests/run console faults signing-in lists views
     check env KEYS=100000 tests/run console applications
     check env PICTURE="$PWD/target/logs/overview.png" tests/run console pictures
-    check env OTHER=target/format-1/bin/raftgate tests/run console costs
+    check env OTHER="$previous" tests/run console costs
 }
 
 acme() {
@@ -219,23 +215,22 @@ step_buffering() {
 }
 
 step_upgrades() {
-    after build-tests build-next level-11 level-18 level-27 level-36 level-42 level-45
+    after build-tests build-next build-previous
     needs haproxy acme deploys
-    check env OLD=target/level-45/bin/raftgate tests/run deploys older failures waiting
-    for level in 11 18 27 36 42 45; do check env OLD="target/level-$level/bin/raftgate" tests/run upgrade rolling; done
-    check env OLD=target/level-18/bin/raftgate tests/run acme upgrade
+    check tests/run deploys failures waiting
+    check env OLD="$previous" tests/run upgrade rolling
+    check env OLD="$previous" tests/run acme upgrade
     check "${slow_processes[@]}" versions::
-    check "$suite" test --workload traffic --nemesis rolling-upgrade --time 30 --seed 1 \
-        --binary target/level-11/bin/raftgate --other-binary "$PROGRAM"
+    check "$suite" test --workload traffic --nemesis rolling-upgrade --time 30 --seed 1 --binary "$previous" --other-binary "$PROGRAM"
 }
 
 step_packages() {
-    after build format-1
+    after build build-previous
     needs dpkg-dev compose kubernetes debootstrap systemd-container acme
     check tests/scenarios/packages/installed.sh "$PROGRAM"
     check tests/scenarios/packages/manifests.sh "$PROGRAM"
     check tests/scenarios/packages/service.sh "$PROGRAM"
-    check tests/scenarios/packages/debian.sh "$PROGRAM" target/format-1/bin/raftgate
+    check tests/scenarios/packages/debian.sh "$PROGRAM" "$previous"
 }
 
 step_containers() {
@@ -270,10 +265,10 @@ step_kubernetes-scale() {
 }
 
 step_kubernetes-chart() {
-    after neighbours level-27
+    after neighbours build-previous
     needs helm3 lua5.4 lua-dkjson acme
     kubernetes switches gitops cert_manager buffering
-    check env OLD=target/level-27/bin/raftgate tests/run kubernetes upgrade
+    check env OLD="$previous" tests/run kubernetes upgrade
 }
 
 # ---- faults

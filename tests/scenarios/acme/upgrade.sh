@@ -49,7 +49,7 @@ for n in 1 2 3; do
         RAFTGATE_TOKEN=$team put Route shop-$n-$target '{hostnames: [shop.test]}'
     done
 done
-raftgate cluster raise-feature-level "$(curl -fs -H "Authorization: Bearer $RAFTGATE_TOKEN" 127.0.1.1:9081/metrics | grep -oP 'build_info.*?level\w*="\K\d+')"
+raftgate cluster raise-feature-level
 await_traffic
 touch stop
 wait $clients

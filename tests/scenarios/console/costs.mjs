@@ -1,4 +1,4 @@
-// Measures the costs of the console. OTHER is a build without it. Needs wrk and nginx, and a release build.
+// Measures the costs of the console. OTHER is the build to compare with. Needs wrk and nginx, and a release build.
 import { execFile, spawn } from 'node:child_process';
 import { readFileSync, readdirSync, writeFileSync } from 'node:fs';
 import net from 'node:net';

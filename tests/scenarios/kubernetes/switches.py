@@ -1,4 +1,4 @@
-"""Switches each boolean and enumerated value of the chart on and off, and upgrades from 0.4.0, with Helm 3 and Helm 4.
+"""Switches each boolean and enumerated value of the chart on and off, and upgrades from the previous release, with Helm 3 and Helm 4.
 
 Each result must equal a fresh installation, or be a refusal that has changed nothing. ONLY selects values by a regular expression."""
 
@@ -7,14 +7,14 @@ import json
 import os
 import re
 
-from chart import CHART
+from chart import CHART, previous_chart
 from checks import TOP, result, run
 from nodes import start_control_plane
 from objects import get, new, put
 
 kube = start_control_plane()
 os.environ.update(KUBECONFIG=str(kube.kubeconfig), KUBECACHEDIR="cache", HELM_CACHE_HOME="helm")
-run("sh", "-c", 'git -C "$0" archive b786f3c4:cluster chart | tar -x', TOP)
+PREVIOUS_CHART = previous_chart()
 HELM_3, HELM_4 = TOP / "target/helm3/bin/helm", "helm"
 KINDS = {
     "api/v1": "services configmaps serviceaccounts",
@@ -105,7 +105,7 @@ for value in filter(re.compile(os.environ.get("ONLY", "")).search, switches(SCHE
 HTTP3 = ("http3=true",)
 ALL = (*HTTP3, "ingress.enabled=true", "policies.enabled=true")
 FRESH = {values: fresh(values) for values in {(), HTTP3, ALL, *cases, *(values for group in cases.values() for values in group)}}
-RELEASED = fresh(ALL, chart="chart")
+RELEASED = fresh(ALL, chart=PREVIOUS_CHART)
 
 for helm in (HELM_3, HELM_4):
     if helm == HELM_4:
@@ -118,7 +118,7 @@ for helm in (HELM_3, HELM_4):
         for values in group:
             assert switch(helm, values) or not switch(helm, base)
     uninstall()
-    assert not upgrade(helm, ALL, chart="chart") and not switch(helm, ALL)
+    assert not upgrade(helm, ALL, chart=PREVIOUS_CHART) and not switch(helm, ALL)
     run(helm, "rollback", "raftgate")
     expect(f"{helm} rollback", RELEASED)
 

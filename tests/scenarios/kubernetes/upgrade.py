@@ -1,14 +1,21 @@
-"""`helm upgrade` from the chart of 0.3.0 under traffic. $OLD names the program of that version."""
+"""`helm upgrade` from the chart of the previous release under traffic. $OLD names the program of that release."""
 
 import os
 
-from chart import address, await_rollout, echo, install, read, start_cluster
-from checks import OLD_CRDS, TOP, Traffic, certificate, fetch, result, run, within
+from chart import (
+    address,
+    await_rollout,
+    command_line,
+    echo,
+    install,
+    previous_chart,
+    start_cluster,
+)
+from checks import OLD_CRDS, Traffic, certificate, fetch, result, within
 from objects import await_condition, gateway, get, listener, put, route, rule, secret
 
-run("sh", "-c", 'git -C "$0" archive bf99c33c:cluster chart | tar -x', TOP)
 kube = start_cluster(OLD_CRDS / "standard", released=os.environ["OLD"])
-install(kube, "image=released", chart="chart")
+install(kube, "image=released", chart=previous_chart())
 put(kube, *echo("default/web", 2), secret("default/tls", certificate("shop.test")), route("default/web", rule("/", "web")))
 put(kube, gateway("default/edge", listener(), listener("https", 443, secret="tls")))
 own = address(kube, "default/edge")
@@ -24,7 +31,8 @@ with Traffic(request) as traffic:
     install(kube)
     kube.kubectl("-n", "gateway", "rollout", "status", "statefulset/raftgate")
     await_rollout(kube, "gateway/raftgate-proxies", 2)
-    within(30, lambda: read(kube, "get", "listener", "k8s_default_edge_http")["spec"]["hideNames"])
+    # This command fails until all members run the new program.
+    within(30, lambda: "feature level" in command_line(kube, "cluster", "raise-feature-level"))
     put(kube, route("default/new", rule("/new", "web")))
     await_condition(kube, "HTTPRoute", "default/new", "Accepted")
 after = get(kube, "Service", "default/edge-raftgate")

@@ -1,49 +1,44 @@
 #!/usr/bin/env bash
-# The package in three bare Debian systems with systemd: installed with an earlier program, formed, upgraded under traffic, used
+# The package in three bare Debian systems with systemd: installed with the previous release, formed, upgraded under traffic, used
 # with the features that the unit could restrict, and purged.
 # Needs root, debootstrap, systemd-container, iproute2, dnsmasq, Pebble and python3. The machines have a network of their own.
-# Usage: tests/scenarios/packages/debian.sh PROGRAM EARLIER_PROGRAM
+# Usage: tests/scenarios/packages/debian.sh PROGRAM PREVIOUS_PROGRAM
 set -Eeuo pipefail
 new=$(realpath "$1") old=$(realpath "$2")
 # shellcheck source=tests/scenarios/packages/machines.sh
 . "$(dirname "$0")/machines.sh"
-# The earlier program has no package of its own, and no shutdown_delay.
+# The earlier package is the new one with the previous program.
 dpkg-deb --raw-extract bare/root/new.deb earlier
 install --strip "$old" earlier/usr/bin/raftgate
-sed -i '/SHUTDOWN_DELAY/d; s/^Type=notify/Type=exec/' earlier/lib/systemd/system/raftgate.service
 sed -i 's/^Version: .*/Version: 0.0.1/' earlier/DEBIAN/control
 dpkg-deb -Znone --build earlier bare/root/old.deb >/dev/null
 
 boot_machines
 
 SECONDS=0
-"$new" init --host 10.79.0.1,10.79.0.2,10.79.0.3 >/dev/null
-# The old version does not know these keys, and the traffic below is plain HTTP.
-sed -i '/redirect_to_https/d; /^http3/d' node?/node.toml
+"$old" init --host 10.79.0.1,10.79.0.2,10.79.0.3 >/dev/null
+# The traffic below is plain HTTP.
+sed -i '/redirect_to_https/d' node?/node.toml
 # shellcheck source=/dev/null
 . client.env
 for id in 1 2 3; do
     cp -R "node$id" "machine$id/root"
     on "$id" sh -ec "cd /root; dpkg -i old.deb; install -g raftgate -m 640 node$id/* /etc/raftgate; systemctl enable --now raftgate" >/dev/null
 done
-within 60 outside "$new" route set app --to 10.79.0.254:9001 --wait
+within 60 outside "$old" route set app --to 10.79.0.254:9001 --wait
 echo "formed in $SECONDS s"
 
-# As a load balancer: to the next node if one accepts no connection.
+# The nodes restart in place, so each must accept every connection.
 traffic() {
     for turn in $(seq 20000); do
         [ ! -e stop ] || break
-        for id in $((turn % 3 + 1)) $(((turn + 1) % 3 + 1)); do
-            status=$(outside curl -s --noproxy '*' -m 10 -o /dev/null -w '%{http_code} %{exitcode}' "http://10.79.0.$id/") || true
-            [ "$status" = "000 7" ] || break
-        done
-        echo "$status"
+        outside curl -s --noproxy '*' -m 10 -o /dev/null -w '%{http_code} %{exitcode}\n' "http://10.79.0.$((turn % 3 + 1))/" || true
     done
 }
 traffic >statuses & sending=$!
 for id in 1 2 3; do
     on "$id" dpkg -i /root/new.deb 2>&1 | tee upgraded
-    grep -q '^Stopping and starting the service, because the node cannot restart in place' upgraded
+    prints "restarted: process $(on "$id" systemctl show -P MainPID raftgate) " cat upgraded
     awk '/error/ { exit 1 }' upgraded
     within 60 outside curl -fs --noproxy '*' --cacert certs/ca.pem "https://10.79.0.$id:9081/readyz/control"
     on "$id" sh -ec 'cmp /proc/$(systemctl show -P MainPID raftgate)/exe /usr/bin/raftgate; systemctl reload raftgate'
@@ -54,14 +49,13 @@ wait "$sending"
 echo "upgraded; responses: $(sort statuses | uniq -c)"
 [ "$(sort -u statuses)" = "200 0" ]
 [ -z "$(on 1 systemd-analyze verify raftgate.service 2>&1)" ]
-within 60 outside "$new" cluster raise-feature-level 11
+within 60 outside "$new" cluster raise-feature-level
 "$new" certs ca --dir site >/dev/null
 "$new" certs node 1 --dir site --host shop.test >/dev/null
 within 60 outside "$new" certificate set shop --cert site/node1.pem --key site/node1-key.pem --wait
 outside curl -fsS --noproxy '*' -o /dev/null --cacert site/ca.pem --resolve shop.test:443:10.79.0.3 https://shop.test/
 
 # Files, a socket, a script, a reload and ACME's port 80, within the unit's restrictions.
-within 60 outside "$new" cluster raise-feature-level 27
 serve_socket='import http.server, os, socketserver
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):

@@ -1,6 +1,6 @@
 # Upgrades three voters and two learners under load, and checks that no request fails and that every admin credential keeps
 # its rights. Then an ephemeral node joins and leaves. Needs curl, haproxy, jq and python3.
-# Node N listens on 127.0.1.N, and `./old` and `./new` are the two programs. From 0.6.0 on, nodes restart in place.
+# Node N listens on 127.0.1.N, and `./old` and `./new` are the two programs. Nodes restart in place.
 # Nodes 1 to 3 are voters, 4 and 5 are learners, and 6 is ephemeral.
 set -Eeuo pipefail
 trap 'echo "failed at ${BASH_SOURCE[0]##*/}:$LINENO: $BASH_COMMAND"' ERR
@@ -13,7 +13,6 @@ SERVERS=127.0.1.1:9081,127.0.1.2:9081,127.0.1.3:9081
 NODES=(1 2 3 4 5)
 FIRST_EPHEMERAL_ID=4294967296
 CLIENTS=(get-new get-reused post-new post-reused writes)
-FIRST_LEVEL_WITH_RESTART=45
 declare -a client_pids
 
 # Usage: ctl old|new ARGUMENT...
@@ -57,7 +56,7 @@ await_traffic() {
     done
 }
 
-# Creates routes and prints each outcome. It uses the new command line, because the old one does not skip a stopping node.
+# Creates routes and prints each outcome.
 write_routes() {
     local count=0 output
     until test -e stop; do
@@ -81,18 +80,13 @@ check_rights() {
 }
 
 upgrade_node() {
-    local leader
+    local leader output
     leader=$(admin "$1" /v1/cluster | jq .leader)
     ln -sfn new "program$1"
-    if ((old_level >= FIRST_LEVEL_WITH_RESTART)); then
-        echo "result: node $1 restarts in place while node $leader leads"
-        ./new restart --unsupervised --config "node$1.toml" | grep -F "$(./new --version | cut -d' ' -f2)"
-    else
-        echo "result: node $1 is stopped while node $leader leads"
-        kill -TERM "${node_pids[$1]}"
-        wait "${node_pids[$1]}"
-        start_node "$1" "./program$1"
-    fi
+    echo "result: node $1 restarts in place while node $leader leads"
+    output=$(./new restart --unsupervised --config "node$1.toml")
+    grep -F "$(./new --version | cut -d' ' -f2)" <<< "$output"
+    node_pids[$1]=$(grep -oP 'restarted: process \K\d+' <<< "$output")
     within 30 admin "$1" /readyz
     within 30 all_are_up
     within 30 is_live_on "${NODES[@]}"
@@ -191,21 +185,21 @@ ctl new cluster transfer 3
 upgrade_node 3
 if ((old_level < newest_level)); then
     # An old learner prevents the new level.
-    if ctl new cluster raise-feature-level "$newest_level"; then exit 1; fi
+    if ctl new cluster raise-feature-level; then exit 1; fi
     within 30 prints 'cannot be raised yet: node 5 must' ctl new status
 fi
 upgrade_node 5
 has_level 3 "$old_level"
-((old_level == newest_level)) || within 30 prints "raise-feature-level $newest_level" ctl new status
+((old_level == newest_level)) || within 30 prints 'raftgate cluster raise-feature-level' ctl new status
 check_rights all-new 1 3
-ctl new cluster raise-feature-level "$newest_level"
+ctl new cluster raise-feature-level
 for n in "${NODES[@]}"; do within 30 has_level "$n" "$newest_level"; done
 within 30 is_live_on "${NODES[@]}"
 await_traffic
 check_rights raised "${NODES[@]}"
 sha256sum --quiet -c files.sha256
 # shellcheck source=tests/scenarios/upgrade/support/upkeep.sh
-((old_level != 42)) || . "$SUPPORT/upkeep.sh"
+. "$SUPPORT/upkeep.sh"
 touch stop
 for pid in "${client_pids[@]}"; do wait "$pid"; done
 
@@ -233,8 +227,6 @@ within 30 curl -fs http://127.0.1.6:9081/readyz
 test "$(curl -fsS http://127.0.1.6:8081/echo/ephemeral)" = /echo/ephemeral
 within 30 is_live_on "${NODES[@]}" $FIRST_EPHEMERAL_ID
 for n in "${NODES[@]}"; do within 30 agrees "$n" "${NODES[@]}" $FIRST_EPHEMERAL_ID; done
-# The old command line can show the large ID.
-ctl old cluster status | grep $FIRST_EPHEMERAL_ID
 kill -TERM "${node_pids[6]}"
 wait "${node_pids[6]}"
 for n in "${NODES[@]}"; do within 30 agrees "$n" "${NODES[@]}"; done

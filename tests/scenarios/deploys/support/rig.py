@@ -21,9 +21,9 @@ nodes = {}
 numbers = itertools.count()
 
 
-def start_node(number, program="raftgate"):
+def start_node(number):
     with open(f"node{number}.log", "a") as log:
-        nodes[number] = subprocess.Popen([program, "serve", "--config", f"node{number}.toml"], stderr=log)
+        nodes[number] = subprocess.Popen(["raftgate", "serve", "--config", f"node{number}.toml"], stderr=log)
 
 
 async def until(description, condition, seconds=60):
@@ -70,12 +70,12 @@ async def admin(path, node=1):
     return await until(path, read)
 
 
-async def start_cluster(programs=("raftgate",) * 3):
+async def start_cluster():
     await execute("ip", "link", "set", "lo", "up")
     os.environ["RAFTGATE_SERVER"] = ",".join(f"127.0.1.{number}:9081" for number in (1, 2, 3))
-    for number, program in enumerate(programs, 1):
+    for number in (1, 2, 3):
         await execute("bash", "-c", f'. "$TOP/tests/cluster.sh"; write_node {number}')
-        start_node(number, program)
+        start_node(number)
     for number in nodes:
         await admin("/v1/routes", number)
 

@@ -10,6 +10,13 @@ from rig import Cluster
 CHART = TOP / "cluster/chart"
 
 
+def previous_chart():
+    """Extracts the chart of the previous release, and returns its folder."""
+    commit = (TOP / ".ci/previous-release").read_text().strip()
+    run("sh", "-c", 'git -C "$0" archive "$1:cluster" chart | tar -x', TOP, commit)
+    return "chart"
+
+
 def start_cluster(crds="standard", **images):
     kube = Cluster("kube", {"raftgate": "raftgate", "echo-basic": "echo-basic", **images}).__enter__()
     kube.install_crds(CRDS / crds)

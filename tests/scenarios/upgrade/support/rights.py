@@ -1,4 +1,4 @@
-"""Prints the status of every admin call of feature level 11, for each kind of credential.
+"""Prints the status of the basic admin calls, for each kind of credential.
 
 Usage: rights.py HOST
 
