@@ -160,6 +160,35 @@ fn a_request_starts_again_with_the_current_table_and_counts_once() {
 }
 
 #[test]
+fn a_quota_counts_the_requests_that_wait_after_their_fallback_has_failed() {
+    let backend = Backend::responding(OK);
+    let mut gateway = Gateway::to(&backend);
+    gateway.put_yaml(Policy, "keys", "{authentication: {apiKey: {}}}");
+    gateway.put_yaml(Policy, "five", "{quota: {limit: 5}}");
+    let spec = json!({
+        "endpoints": [{"address": backend.address}],
+        "policies": ["five"],
+        "fallback": {"service": "f"},
+    });
+    let route = json!({"policies": ["keys"], "rules": [{"backendRefs": [{"name": "s"}]}]});
+    gateway.put(&[
+        (Consumer, "ada", json!({"apiKeys": [key("a", "secret")]})),
+        (Service, "f", service(&[refusing()])),
+        (Service, "s", spec),
+        (Route, "r", route),
+    ]);
+    gateway.mark(ALL, 600);
+    let request = GET.replace("\r\n\r\n", "\r\nX-API-Key: secret\r\n\r\n");
+    let mut clients = [(); 20].map(|()| gateway.sent(&request));
+    pass_until("the requests wait", || gateway.count().waiting == 20);
+    gateway.resume(ALL);
+    let statuses = passing(|| clients.each_mut().map(|client| status(&client.response())));
+    let count = |wanted| statuses.iter().filter(|status| **status == wanted).count();
+    assert_eq!((count(200), count(429), backend.seen().len()), (5, 15, 5));
+    assert!(gateway.has_metric(r#"raftgate_quota_used_total{policy="five"} 5"#));
+}
+
+#[test]
 fn a_cache_hit_and_a_fallback_come_before_waiting() {
     let backend = Backend::responding(
         "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 0\r\n\r\n",
