@@ -75,18 +75,19 @@ impl Exchange<'_> {
             self.record.is_passed_on = decision.target.is_some_and(|target| target.passed > 0);
         }
         if !decision.policies.is_empty() {
-            self.response_headers.take(&decision.policies, head);
+            self.pass.response_headers.take(&decision.policies, head);
             self.record
                 .follow_policies(&matched.snapshot, &decision.policies, &head.headers);
         }
         if let Some(cors) = filter::cors(&rule.filters) {
-            self.response_headers.share_by_rule(cors, head);
+            self.pass.response_headers.share_by_rule(cors, head);
         }
         if routed.connection.listener().has_http3 {
-            self.response_headers.has_own_offer = changes_offer(routed, decision);
+            self.pass.response_headers.has_own_offer = changes_offer(routed, decision);
         }
         if !decision.meets_guards {
-            self.response_headers
+            self.pass
+                .response_headers
                 .note_places(&matched.snapshot, &routed.admitted.view(head));
             return Err(self.own_response(routed, head, decision, None));
         }
@@ -112,7 +113,7 @@ impl Exchange<'_> {
             Ending::Refused(obstacle) => Err(error_of(obstacle)),
             Ending::Preflight => Ok(Reply::without_body(StatusCode::NO_CONTENT)),
             Ending::Redirect(redirect) => {
-                let request = routed.variables(head, &self.record, self.caller.as_deref());
+                let request = routed.variables(head, &self.record, self.pass.caller.as_deref());
                 redirected(
                     &request,
                     redirect,

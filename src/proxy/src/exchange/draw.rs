@@ -14,10 +14,9 @@ use raftgate_table::impact::Cohort;
 use raftgate_table::trial::FIRST_SHARE;
 use raftgate_table::{AcceptedRoutes, CompiledRule, Matched, RequestView, Snapshot};
 
-use super::exchange_record::ExchangeRecord;
+use super::Exchange;
 use super::policies::login::renewal::OF_CDNS;
 use super::prepare::session::Session;
-use crate::connection::Downstream;
 
 /// The rule of a request, or the table that has none for it.
 type Found = Result<Matched, Arc<Snapshot>>;
@@ -114,16 +113,21 @@ pub(super) fn set_cookies(cookies: &[HeaderValue], headers: &mut HeaderMap) {
 /// Matches a request in `table` or in one of its trials. It takes part in at most one of them.
 #[cold]
 pub(super) fn find_among_trials(
-    connection: &Downstream,
+    exchange: &mut Exchange<'_>,
     table: &Arc<Snapshot>,
     routes: AcceptedRoutes,
     request: &RequestView<'_>,
-    record: &mut ExchangeRecord,
 ) -> Found {
+    let Exchange {
+        connection,
+        record,
+        carried,
+        ..
+    } = exchange;
     let worker = connection.worker();
     let now = time::now();
-    if record.trial_seed == 0 {
-        record.trial_seed = worker.random() as u32;
+    if carried.trial_seed == 0 {
+        carried.trial_seed = worker.random() as u32;
     }
     let current = Arc::clone(table).answer_among(routes, request);
     let has_sessions = rule_of(&current).is_some_and(|it| it.rule.session_persistence().is_some());
@@ -159,7 +163,7 @@ pub(super) fn find_among_trials(
         };
         let ticket = Ticket {
             number: sent.map_or_else(
-                || drawn(record.trial_seed, tried.trial.id),
+                || drawn(carried.trial_seed, tried.trial.id),
                 |sent| sent.number,
             ),
             share,

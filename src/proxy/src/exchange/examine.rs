@@ -186,7 +186,7 @@ impl Exchange<'_> {
         admitted: &'a Admitted<'_>,
     ) -> LocalBoxFuture<'a, Result<Matched, ProxyError>> {
         Box::pin(async move {
-            self.has_computed_headers = true;
+            self.carried.has_computed_headers = true;
             let client = client_address(&request.head.headers, &admitted.options.trusted_proxies);
             Subject::describe(
                 &mut request.head.headers,

@@ -3,7 +3,6 @@
 //! The fallback starts from the client's own request, so nothing that was added for the first service reaches it.
 
 use std::borrow::Cow;
-use std::pin::Pin;
 
 use http::{HeaderName, request};
 use http_body::Body as _;
@@ -20,7 +19,7 @@ use raftgate_upstream::wire::Trailers;
 use raftgate_upstream::{ClientBody, Keep, RequestBody, StreamBody};
 
 use super::respond::Reply;
-use super::{Dispatch, Early, Exchange, Incoming};
+use super::{Dispatch, Exchange, Incoming};
 use crate::message::error::ProxyError;
 use crate::message::grpc;
 use crate::message::header_set::HeaderSet;
@@ -144,44 +143,24 @@ pub(super) fn remove_owned(
 }
 
 /// A request on its way to the next service.
-pub(super) struct Fallback<'a> {
-    dispatch: Dispatch<'a>,
-    request: Incoming,
+pub(super) struct Fallback {
+    pub(super) request: Incoming,
+    /// The index of the chosen backend.
+    pub(super) choice: Option<usize>,
+    /// The number of services to skip in that backend's chain of fallbacks.
+    pub(super) passed: usize,
 }
 
 impl Exchange<'_> {
-    /// Calls [`Exchange::call_service`] from within itself, which needs a box.
-    #[cold]
-    pub(super) fn call_fallback<'a>(
-        &'a mut self,
-        next: Box<Fallback<'a>>,
-    ) -> Pin<Box<dyn Future<Output = Result<Reply, Early>> + 'a>> {
-        Box::pin(async move { self.call_service(&next.dispatch, next.request).await })
-    }
-
-    /// Records the policies that the request has passed, so that their limits count it only once.
-    #[cold]
-    pub(super) fn count_passed(&mut self, decision: &Decision<'_>) {
-        for attached in decision
-            .policies
-            .iter()
-            .filter(|attached| attached.spec().is_some())
-        {
-            if !self.counted.contains(&attached.name) {
-                self.counted.push(attached.name.clone());
-            }
-        }
-    }
-
     /// Returns the request for the fallback, if `result` calls for that.
     #[cold]
-    pub(super) fn fail_over<'a>(
+    pub(super) fn fail_over(
         &mut self,
-        dispatch: &Dispatch<'a>,
+        dispatch: &Dispatch<'_>,
         decision: &Decision<'_>,
         spare: Spare,
         result: &Result<Reply, ProxyError>,
-    ) -> Option<Box<Fallback<'a>>> {
+    ) -> Option<Box<Fallback>> {
         let target = decision.target?;
         let cause = match result {
             Ok(Reply { head, .. }) => {
@@ -232,18 +211,15 @@ impl Exchange<'_> {
             .with_label_values(&[name.as_str()])
             .inc();
         worker.live.troubles().note(Event::Fallback, name, cause);
-        if let Some(wait) = self
-            .record
-            .wait
-            .as_mut()
-            .filter(|_| result.is_ok() && !spare.head.method.is_idempotent())
+        if let Some(restart) = self.carried.restart()
+            && result.is_ok()
+            && !spare.head.method.is_idempotent()
         {
             // The service has received the request, and must not get it again.
-            wait.body = None;
+            restart.body.take();
         }
         self.record.leave_service();
-        self.scripts = None;
-        self.count_passed(decision);
+        self.carried.count_passed(decision);
         let Spare {
             head,
             body,
@@ -257,10 +233,8 @@ impl Exchange<'_> {
                 present,
                 upgrade,
             },
-            dispatch: Dispatch {
-                passed: target.passed + 1,
-                ..*dispatch
-            },
+            choice: dispatch.choice,
+            passed: target.passed + 1,
         }))
     }
 }

@@ -52,13 +52,7 @@ impl Exchange<'_> {
         let request = admitted.view(head);
         let found = match table.trial_tables() {
             [] => table.answer_among(admitted.routes(), &request),
-            _ => find_among_trials(
-                connection,
-                &table,
-                admitted.routes(),
-                &request,
-                &mut self.record,
-            ),
+            _ => find_among_trials(self, &table, admitted.routes(), &request),
         };
         let matched = found.as_ref().ok();
         let (Ok(Matched {
@@ -84,7 +78,7 @@ impl Exchange<'_> {
         }
         let matched = found.map_err(|table| {
             connection.worker().metrics.route_misses.inc();
-            self.response_headers.note_places(&table, &request);
+            self.pass.response_headers.note_places(&table, &request);
             ProxyError::no_route()
         })?;
         KnownBug::crash_on_poison("serving", matched.rule.route.as_str());

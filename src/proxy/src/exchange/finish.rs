@@ -11,6 +11,7 @@ use super::Exchange;
 use super::buffer::response::may_buffer;
 use super::exchange_record::ExchangeRecord;
 use super::grpc_web::Inflater;
+use super::pass::Pass;
 use super::respond::body::ResponseBody;
 use super::respond::{Content, Reply, error_response, show_error_page, trailers_after};
 use crate::connection::revocation::Cause;
@@ -72,7 +73,7 @@ impl Exchange<'_> {
         if self.options.hide_names {
             error.hide_names();
         }
-        let (head, body) = error_response(&error, asked.is_grpc || self.web_call.is_some());
+        let (head, body) = error_response(&error, asked.is_grpc || self.pass.web_call.is_some());
         Reply {
             head,
             content: Content::Whole(body),
@@ -86,9 +87,14 @@ impl Exchange<'_> {
             connection,
             mut record,
             options,
-            mut response_headers,
-            web_call,
-            ..
+            pass:
+                Pass {
+                    mut response_headers,
+                    web_call,
+                    buffers_response,
+                    ..
+                },
+            carried,
         } = self;
         if reply.head.status().as_u16() >= 400 && !asked.is_grpc {
             let pages = response_headers.error_pages.take();
@@ -111,7 +117,7 @@ impl Exchange<'_> {
             // This replaces the backend's offer.
             head.headers_mut().insert(ALT_SVC, alt_svc(port));
         }
-        response_headers.write(head.headers_mut());
+        response_headers.write(carried.guard_headers, head.headers_mut());
         if options.debug_headers {
             head.headers_mut().insert(
                 headers::RAFTGATE_REVISION,
@@ -152,7 +158,7 @@ impl Exchange<'_> {
                 asked.is_grpc || web_call.is_some(),
             ))
         });
-        if record.buffers_response {
+        if buffers_response {
             record.buffers_response =
                 !asked.is_grpc && web_call.is_none() && may_buffer(head.headers());
         }

@@ -9,8 +9,9 @@
 //! | respond | apply the filters, and get the response from a file, the cache or a backend | `buffer`, `prepare`; `serve_file`, `cached` or `forward`; `respond` |
 //! | finish | show an error page, add the gateway's headers, compress | `finish` |
 //!
-//! If a service fails and has a fallback, [`Exchange::call_service`] runs again (`failover`). If it
-//! has no endpoint for now, the request may wait, and then starts again with the match (`wait`).
+//! The phases after the match form a [`Pass`], and the loop in [`Exchange::run`] starts every
+//! further one: for the fallback of a service that has failed (`failover`), or with a new match after
+//! a wait for an endpoint (`wait`).
 //!
 //! Unless a service buffers them, bodies are streamed independently of these phases. The exchange ends, and is
 //! counted, logged and traced (`exchange_record`), when its [`ResponseBody`] is dropped.
@@ -33,6 +34,7 @@ mod find_rule;
 mod finish;
 pub(crate) mod forward;
 mod grpc_web;
+mod pass;
 pub(crate) mod policies;
 pub(super) mod prepare;
 pub(super) mod respond;
@@ -45,7 +47,6 @@ use std::rc::Rc;
 
 use http::{Request, Response, request};
 use raftgate_base::time;
-use raftgate_model::Name;
 use raftgate_model::spec::Subject;
 use raftgate_table::Matched;
 use raftgate_table::decision::{Decision, Ending};
@@ -55,22 +56,21 @@ use self::admit::{
     Admitted, admit, before_routes, remove_false_preflight, respond_as_last_hop, set_client_headers,
 };
 use self::cached::forward_cached;
-use self::cached::lookup::Lookup;
 use self::exchange_record::ExchangeRecord;
-use self::failover::Spare;
+use self::failover::{Fallback, Spare};
 use self::finish::Asked;
 use self::forward::Destination;
 use self::forward::overload::send;
 use self::grpc_web::WebCall;
+use self::pass::{Again, Carried, Pass};
 use self::policies::identity::CallerHeaders;
-use self::policies::{ResponseHeaders, login, resource_metadata};
+use self::policies::{login, resource_metadata};
 use self::prepare::backend::{Backend, choose_backend};
 use self::prepare::session::Session;
 use self::prepare::variables::Variables;
 use self::prepare::{Prepared, prepare};
 use self::respond::body::ResponseBody;
 use self::respond::{Reply, respond};
-use self::scripts::Scripts;
 use self::serve_file::{follow_fallbacks, serve_file};
 use super::connection::Downstream;
 use super::listener::ListenerOptions;
@@ -97,14 +97,8 @@ pub(super) fn serve(
             connection: &connection,
             record: ExchangeRecord::begin(&connection, &request, present),
             options: &connection.listener().options,
-            response_headers: ResponseHeaders::default(),
-            caller: None,
-            scripts: None,
-            cache: None,
-            web_call: None,
-            buffered: None,
-            counted: Vec::new(),
-            has_computed_headers: false,
+            pass: Pass::default(),
+            carried: Carried::default(),
         };
         let (head, body) = request.into_parts();
         let request = Incoming {
@@ -129,20 +123,8 @@ struct Exchange<'c> {
     record: Box<ExchangeRecord>,
     /// The options of the accepting listener, or of the first one until the host is known.
     options: &'c ListenerOptions,
-    /// The headers that the rule and its policies add to every response.
-    response_headers: ResponseHeaders,
-    /// The caller's identity, if policies apply.
-    caller: Option<Box<CallerHeaders>>,
-    scripts: Option<Box<Scripts>>,
-    /// The request's view of the cache, if its rule has one.
-    cache: Option<Box<Lookup>>,
-    web_call: Option<WebCall>,
-    /// The client's own body, if a service has buffered it.
-    buffered: Option<Box<RequestBody>>,
-    /// The policies that the request has passed on its way to a service that has not served it.
-    counted: Vec<Name>,
-    /// Whether the request has got headers that only the table may see.
-    has_computed_headers: bool,
+    pass: Pass,
+    carried: Carried,
 }
 
 /// The client's request, until it is prepared for its backend.
@@ -204,35 +186,59 @@ impl Exchange<'_> {
             }
 
             // Match.
-            let matched = match connection.worker().live.load() {
+            let mut matched = match connection.worker().live.load() {
                 table if table.needs_computed_headers() => {
                     self.examine(table, &mut request, &admitted).await?
                 }
                 table => self.find_rule(table, &request.head, &admitted)?,
             };
             if wait::is_possible(connection.worker(), &matched) {
-                return self.boxed_serve_or_wait(&admitted, matched, request).await;
+                self.keep_original(&mut request)?;
             }
-            let routed = Routed {
-                connection,
-                admitted: &admitted,
-                matched: &matched,
-            };
-            let (choice, mut session) = choose_backend(connection, &request.head.headers, &matched);
-            if let Some(session) = &mut session {
-                session.restore(&mut request.head.headers);
+            let (mut choice, mut session) = self.choose_backend(&matched, &mut request);
+            let mut passed = 0;
+
+            loop {
+                let again = {
+                    let dispatch = Dispatch {
+                        routed: Routed {
+                            connection,
+                            admitted: &admitted,
+                            matched: &matched,
+                        },
+                        choice,
+                        session: session.as_deref(),
+                        passed,
+                    };
+                    let result = self.call_service(&dispatch, request).await;
+                    match self.carried.again(&result) {
+                        Some(again) => again,
+                        None => return result,
+                    }
+                };
+                match again {
+                    Again::FailOver(fallback) => {
+                        self.pass = self.pass.for_fallback();
+                        Fallback {
+                            request,
+                            choice,
+                            passed,
+                        } = *fallback;
+                    }
+                    Again::Wait(original, service) => {
+                        drop(session);
+                        request = self
+                            .wait_and_match(&admitted, &mut matched, original, service)
+                            .await?;
+                        (choice, session) = self.choose_backend(&matched, &mut request);
+                        passed = 0;
+                    }
+                }
             }
-            let dispatch = Dispatch {
-                routed,
-                choice,
-                session: session.as_deref(),
-                passed: 0,
-            };
-            self.call_service(&dispatch, request).await
         }
     }
 
-    /// Runs the phases that depend on the service.
+    /// Runs one pass, which consists of the phases that depend on the service.
     fn call_service(
         &mut self,
         dispatch: &Dispatch<'_>,
@@ -251,7 +257,7 @@ impl Exchange<'_> {
             }
             // The spare is a copy of the request, if its service has a fallback.
             let mut spare = self.adapt(routed, &mut request, &decision);
-            if self.has_computed_headers {
+            if self.carried.has_computed_headers {
                 Subject::remove_all(&mut request.head.headers);
             }
             self.begin(routed, &mut request.head, &decision)?;
@@ -263,11 +269,11 @@ impl Exchange<'_> {
                 Box::pin(self.guard(routed, &mut request, &decision, backend.as_mut())).await?;
                 self.record.note_policy_time(start);
             }
-            if self.scripts.is_some() {
+            if self.pass.scripts.is_some() {
                 let start = time::now();
                 Box::pin(self.script_request(routed, &mut request, backend.as_ref())).await?;
                 self.record.note_policy_time(start);
-                if let Some((spare, caller)) = spare.as_mut().zip(self.caller.as_ref()) {
+                if let Some((spare, caller)) = spare.as_mut().zip(self.pass.caller.as_ref()) {
                     spare.note_scripted(&caller.of_service_scripts);
                 }
             }
@@ -284,7 +290,10 @@ impl Exchange<'_> {
                 .options
                 .map(|options| options.buffering)
                 .unwrap_or_default();
-            self.record.buffers_response = buffering.responses;
+            self.pass.buffers_response = buffering.responses;
+            if let Some(restart) = self.carried.restart() {
+                backend.restart = Some(Rc::clone(restart));
+            }
             let reply = if buffering.requests {
                 self.buffer_and_fetch((routed, &decision), backend, request, spare.as_deref_mut())
                     .await?
@@ -294,14 +303,16 @@ impl Exchange<'_> {
             };
 
             // Fail over, or let the scripts see the response.
-            let next = spare.and_then(|spare| self.fail_over(dispatch, &decision, *spare, &reply));
-            if let Some(next) = next {
-                drop(reply);
-                return self.call_fallback(next).await;
+            if let Some(spare) = spare
+                && let Some(fallback) = self.fail_over(dispatch, &decision, *spare, &reply)
+            {
+                // The loop discards this result.
+                self.carried.rare().fallback = Some(fallback);
+                return Ok(reply?);
             }
-            let reply = reply.inspect_err(|_| self.count_passed(&decision))?;
+            let reply = reply.inspect_err(|_| self.carried.count_passed(&decision))?;
             self.record.note_served();
-            let Some(scripts) = self.scripts.take() else {
+            let Some(scripts) = self.pass.scripts.take() else {
                 return Ok(reply);
             };
             let start = time::now();
@@ -410,6 +421,23 @@ impl<'c> Exchange<'c> {
         Ok(())
     }
 
+    /// Chooses one of the rule's backends, and returns its index and the client's session.
+    #[inline(always)]
+    fn choose_backend<'m>(
+        &mut self,
+        matched: &'m Matched,
+        request: &mut Incoming,
+    ) -> (Option<usize>, Option<Box<Session<'m>>>) {
+        let (choice, mut session) = choose_backend(self.connection, &request.head.headers, matched);
+        if let Some(session) = &mut session {
+            session.restore(&mut request.head.headers);
+        }
+        if let Some(original) = self.carried.original() {
+            original.prepare_restart(self.connection.worker(), matched, choice);
+        }
+        (choice, session)
+    }
+
     /// Translates a gRPC-Web call. Returns a copy of the original request if the service has a fallback.
     #[inline]
     pub(super) fn adapt(
@@ -425,7 +453,7 @@ impl<'c> Exchange<'c> {
             return None;
         }
         let spare = Spare::keep(decision, request);
-        self.web_call = WebCall::translate(routed.matched, decision, request);
+        self.pass.web_call = WebCall::translate(routed.matched, decision, request);
         spare
     }
 
@@ -440,7 +468,7 @@ impl<'c> Exchange<'c> {
             backend.evaluate(&routed.variables(
                 &request.head,
                 &self.record,
-                self.caller.as_deref(),
+                self.pass.caller.as_deref(),
             ));
         }
         if backend.service.awaits_registry {
@@ -461,7 +489,7 @@ impl<'c> Exchange<'c> {
             routed,
             (request, buffered),
             backend,
-            self.caller.take(),
+            self.pass.caller.take(),
             &self.record,
         )?;
         if let Some(sub_path) = &mut backend.sub_path {
@@ -484,7 +512,7 @@ impl<'c> Exchange<'c> {
             if let Ending::Files(files) = decision.ending {
                 return Box::pin(serve_file(*routed, backend, files, prepared)).await;
             }
-            if let Some(lookup) = self.cache.take() {
+            if let Some(lookup) = self.pass.cache.take() {
                 if let Some(watched) = &record.watched {
                     watched.has_cache.set(true);
                 }

@@ -2,8 +2,11 @@
 //! current table.
 //!
 //! A request is copied for that only if one of its services has a mark or `waitForEndpoint` when it is matched.
-//! Without a usable copy, it waits where it is, and keeps its table like a retry.
+//! Without a usable copy, it cannot start again. Its wait is then a pause between two attempts in `forward`,
+//! and it keeps its table like a retry.
 
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use http::header::COOKIE;
@@ -18,33 +21,84 @@ use raftgate_upstream::RequestBody;
 use super::admit::Admitted;
 use super::exchange_record::ExchangeRecord;
 use super::failover::Spare;
-use super::prepare::backend::choose_backend;
-use super::respond::Reply;
-use super::{Dispatch, Early, Exchange, Incoming, Routed};
+use super::pass::Pass;
+use super::prepare::backend::Backend;
+use super::{Exchange, Incoming};
 use crate::connection::Downstream;
 use crate::message::error::ProxyError;
 use crate::message::grpc;
 use crate::worker::Worker;
-use crate::worker::waiting::{NotReleased, Turn, Waiter};
+use crate::worker::waiting::{NotReleased, Waiter};
 use futures_util::future::LocalBoxFuture;
 
 /// The size up to which the copy keeps a body. It covers the bodies that fit into a connection's buffer.
 const BODY_BYTES_MAX: usize = 128 * 1024;
 
-/// The state of a request that may wait.
-#[derive(Debug, Default)]
-pub(crate) struct Wait {
+/// The client's own request, from which the pass after a wait starts.
+pub(super) struct Original {
+    request: Spare,
+    /// Whether the mirrors have their copies.
+    is_mirrored: bool,
+    pub(super) restart: Rc<Restart>,
+}
+
+impl Original {
+    /// Creates the [`Restart`] for the backend that `choice` selects, and for its fallbacks.
+    #[cold]
+    pub(super) fn prepare_restart(
+        &mut self,
+        worker: &Worker,
+        matched: &Matched,
+        choice: Option<usize>,
+    ) {
+        let table = &matched.snapshot;
+        let chosen = choice
+            .and_then(|index| table.service(&matched.rule.rule.backend_refs.get(index)?.name));
+        // A mirror gets the body only while an endpoint reads it.
+        let is_unread = !self.request.body.is_end_stream()
+            && chosen.is_some_and(|service| worker.is_blocked(table, &service.id, false));
+        self.restart = Rc::new(Restart {
+            body: RefCell::new(self.request.body.again()),
+            skips_mirrors: self.is_mirrored || is_unread,
+            ..Restart::default()
+        });
+        self.is_mirrored |= !is_unread;
+    }
+
+    fn again(&self) -> Result<Incoming, ProxyError> {
+        self.request
+            .again()
+            .ok_or_else(|| ProxyError::body_broken(None))
+    }
+}
+
+/// The state through which the attempts at a service request a wait. It lasts from one match to the next.
+#[derive(Default)]
+pub(super) struct Restart {
     /// The body of the copy, while the request can start again.
-    pub(super) body: Option<RequestBody>,
+    pub(super) body: RefCell<Option<RequestBody>>,
     /// The service for which the request is to wait, unless a fallback or the cache responds.
-    awaited: Option<Arc<Service>>,
+    awaited: RefCell<Option<Arc<Service>>>,
     /// Whether the last service has ended the request without getting it.
-    is_unserved: bool,
+    is_unserved: Cell<bool>,
     /// Whether the mirrors have their copies already, or get them after the wait.
     pub(super) skips_mirrors: bool,
-    turn: Option<Turn>,
-    /// The time of all waits.
-    pub(super) seconds: f64,
+}
+
+impl Restart {
+    fn has_whole_body(&self) -> bool {
+        self.body
+            .borrow()
+            .as_ref()
+            .is_some_and(RequestBody::is_whole)
+    }
+
+    /// Returns the service to wait for, if the request is still unserved and can be sent again.
+    pub(super) fn take_awaited(&self) -> Option<Arc<Service>> {
+        let may_restart = self.is_unserved.get() && self.has_whole_body();
+        self.body.take();
+        self.awaited.take().filter(|_| may_restart)
+    }
 }
 
 /// Returns true if a request of this rule may have to wait.
@@ -65,162 +119,112 @@ fn has_waiting_service(worker: &Worker, Matched { snapshot, rule, .. }: &Matched
     services.any(|service| worker.wait_limit(snapshot, service).is_some())
 }
 
-impl ExchangeRecord {
-    /// Arranges that the request waits for `service` and starts again. Returns false if it has no usable copy.
-    pub(super) fn plan_restart(&mut self, service: &Arc<Service>, is_idempotent: bool) -> bool {
-        let is_repeatable = is_idempotent || !self.may_be_processed;
-        let has_copy = |wait: &&mut Box<Wait>| {
-            is_repeatable && wait.body.as_ref().is_some_and(RequestBody::is_whole)
-        };
-        let Some(wait) = self.wait.as_mut().filter(has_copy) else {
+impl Backend<'_> {
+    /// Arranges that the request waits for this service and starts again. Returns false if it has no usable copy.
+    pub(super) fn plan_restart(&self) -> bool {
+        let Some(restart) = self
+            .restart
+            .as_ref()
+            .filter(|restart| restart.has_whole_body())
+        else {
             return false;
         };
-        wait.awaited.get_or_insert_with(|| Arc::clone(service));
+        let mut awaited = restart.awaited.borrow_mut();
+        awaited.get_or_insert_with(|| Arc::clone(&self.service));
         true
     }
 
-    /// Records whether the latest service has ended the request without getting it.
-    pub(super) fn note_unserved(&mut self, is_unserved: bool) {
-        if let Some(wait) = &mut self.wait {
-            wait.is_unserved = is_unserved;
+    /// Records whether this service has ended the request without getting it.
+    #[inline]
+    pub(super) fn note_unserved(&self, is_unserved: bool) {
+        if let Some(restart) = &self.restart {
+            restart.is_unserved.set(is_unserved);
         }
-    }
-
-    /// Waits for an endpoint of `service`, within the timeouts of the rule and of the client.
-    pub(super) async fn wait_for(
-        &mut self,
-        connection: &Downstream,
-        matched: &Matched,
-        service: &Service,
-        headers: &HeaderMap,
-    ) -> Result<(), ProxyError> {
-        let timeouts = [matched.rule.rule.timeouts().request, grpc::timeout(headers)];
-        let waiter = Waiter {
-            matched,
-            service,
-            connection,
-            client: self.client(),
-            deadline: timeouts
-                .into_iter()
-                .flatten()
-                .min()
-                .map(|timeout| self.started() + timeout),
-        };
-        self.with_use(|entry| entry.place = None);
-        self.watched
-            .iter()
-            .for_each(|watched| watched.set_waiting(true));
-        let start = time::now();
-        let turn = &mut self.wait.get_or_insert_default().turn;
-        let waited = connection.worker().wait_for_endpoint(waiter, turn).await;
-        self.watched
-            .iter()
-            .for_each(|watched| watched.set_waiting(false));
-        self.note_wait(start);
-        waited.map_err(|reason| {
-            ProxyError::not_released(&service.id.name, reason == NotReleased::Full)
-        })
     }
 }
 
+/// Waits for an endpoint of `service`, within the timeouts of the rule and of the client.
+pub(super) async fn for_endpoint(
+    connection: &Downstream,
+    matched: &Matched,
+    service: &Service,
+    headers: &HeaderMap,
+    record: &mut ExchangeRecord,
+) -> Result<(), ProxyError> {
+    let timeouts = [matched.rule.rule.timeouts().request, grpc::timeout(headers)];
+    let shortest = timeouts.into_iter().flatten().min();
+    let waiter = Waiter {
+        matched,
+        service,
+        connection,
+        client: record.client(),
+        deadline: shortest.map(|timeout| record.started() + timeout),
+    };
+    record.note_waiting();
+    let start = time::now();
+    let waited = connection
+        .worker()
+        .wait_for_endpoint(waiter, record.first_wait())
+        .await;
+    record.note_wait(start);
+    waited.map_err(|reason| ProxyError::not_released(&service.id.name, reason == NotReleased::Full))
+}
+
 impl Exchange<'_> {
-    /// Keeps the future of [`Exchange::serve_or_wait`] out of the caller's stack frame.
+    /// Keeps a copy of a request that may have to wait.
     #[cold]
     #[inline(never)]
-    pub(super) fn boxed_serve_or_wait<'a>(
-        &'a mut self,
-        admitted: &'a Admitted<'_>,
-        matched: Matched,
-        request: Incoming,
-    ) -> LocalBoxFuture<'a, Result<Reply, Early>> {
-        Box::pin(self.serve_or_wait(admitted, matched, request))
+    pub(super) fn keep_original(&mut self, request: &mut Incoming) -> Result<(), ProxyError> {
+        let original = Original {
+            request: Spare::of(request, Some(BODY_BYTES_MAX)),
+            is_mirrored: false,
+            restart: Rc::default(),
+        };
+        *request = original.again()?;
+        self.carried.rare().original = Some(Box::new(original));
+        Ok(())
     }
 
-    /// Runs the phases after the match, again after each wait.
-    async fn serve_or_wait(
-        &mut self,
-        admitted: &Admitted<'_>,
-        mut matched: Matched,
-        mut request: Incoming,
-    ) -> Result<Reply, Early> {
-        let mut original = Spare::of(&mut request, Some(BODY_BYTES_MAX));
-        drop(request);
-        let mut is_mirrored = false;
-        loop {
-            let routed = Routed {
-                connection: self.connection,
-                admitted,
-                matched: &matched,
-            };
-            let reply = Box::pin(self.serve_copy(routed, &original, &mut is_mirrored)).await;
-            let wait = self.record.wait.get_or_insert_default();
-            let may_restart = matches!(reply, Err(Early::Fails(_))) && wait.is_unserved;
-            let awaited = wait.awaited.take().zip(wait.body.take());
-            let Some((service, _)) = awaited.filter(|(_, body)| may_restart && body.is_whole())
-            else {
-                return reply;
-            };
-            if let Some(buffered) = self.buffered.as_ref().and_then(|body| body.again()) {
-                original.body = buffered;
+    /// Waits for an endpoint of `service`, and replaces `matched` with the rule of the current table.
+    /// Returns the request for the next pass.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn wait_and_match<'a>(
+        &'a mut self,
+        admitted: &'a Admitted<'_>,
+        matched: &'a mut Matched,
+        mut original: Box<Original>,
+        service: Arc<Service>,
+    ) -> LocalBoxFuture<'a, Result<Incoming, ProxyError>> {
+        Box::pin(async move {
+            let connection = self.connection;
+            if let Some(buffered) = self.carried.buffered() {
+                original.request.body = buffered;
             }
             self.record.leave_service();
             self.record.note_service(&service);
             self.record.with_use(|entry| entry.starts_again = true);
-            self.buffer_arrived_body(&original).await;
-            self.record
-                .wait_for(self.connection, &matched, &service, &original.head.headers)
-                .await?;
-            self.start_again(&mut original.head.headers);
-            let table = self.connection.worker().live.load();
-            if table.needs_computed_headers() {
-                let mut request = original
-                    .again()
-                    .ok_or_else(|| ProxyError::body_broken(None))?;
-                matched = self.examine(table, &mut request, admitted).await?;
-                original = Spare::of(&mut request, Some(BODY_BYTES_MAX));
-            } else {
-                matched = self.find_rule(table, &original.head, admitted)?;
-            }
-        }
-    }
+            self.buffer_arrived_body(&original.request).await;
+            let headers = &mut original.request.head.headers;
+            for_endpoint(connection, matched, &service, headers, &mut self.record).await?;
 
-    /// Chooses a backend, and runs the remaining phases with a copy of the client's request.
-    async fn serve_copy(
-        &mut self,
-        routed: Routed<'_>,
-        original: &Spare,
-        is_mirrored: &mut bool,
-    ) -> Result<Reply, Early> {
-        let Routed {
-            connection,
-            matched,
-            ..
-        } = routed;
-        let mut request = original
-            .again()
-            .ok_or_else(|| ProxyError::body_broken(None))?;
-        let (choice, mut session) = choose_backend(connection, &request.head.headers, matched);
-        if let Some(session) = &mut session {
-            session.restore(&mut request.head.headers);
-        }
-        // A mirror gets the body only while an endpoint reads it.
-        let table = &matched.snapshot;
-        let chosen = choice
-            .and_then(|index| table.service(&matched.rule.rule.backend_refs.get(index)?.name));
-        let is_unread = !request.body.is_end_stream()
-            && chosen
-                .is_some_and(|service| connection.worker().is_blocked(table, &service.id, false));
-        let wait = self.record.wait.get_or_insert_default();
-        wait.body = original.body.again();
-        wait.skips_mirrors = *is_mirrored || is_unread;
-        *is_mirrored |= !is_unread;
-        let dispatch = Dispatch {
-            routed,
-            choice,
-            session: session.as_deref(),
-            passed: 0,
-        };
-        self.call_service(&dispatch, request).await
+            self.pass = Pass::default();
+            self.record.leave_rule();
+            for cookie in self.carried.guard_headers.cookies() {
+                apply_login_cookie(cookie, headers);
+            }
+            let table = connection.worker().live.load();
+            if table.needs_computed_headers() {
+                let mut request = original.again()?;
+                *matched = self.examine(table, &mut request, admitted).await?;
+                original.request = Spare::of(&mut request, Some(BODY_BYTES_MAX));
+            } else {
+                *matched = self.find_rule(table, &original.request.head, admitted)?;
+            }
+            let request = original.again()?;
+            self.carried.rare().original = Some(original);
+            Ok(request)
+        })
     }
 
     /// Moves a body that has arrived completely from the connection's buffer into the copy. Until then, HTTP/1.1
@@ -234,24 +238,6 @@ impl Exchange<'_> {
             .filter(|body| has_arrived && !body.may_outgrow() && !body.is_buffered())
         {
             while let Some(Ok(_)) = body.frame().await {}
-        }
-    }
-
-    /// Discards what the former rule has decided. `headers` get the cookies of a renewed login.
-    fn start_again(&mut self, headers: &mut HeaderMap) {
-        self.response_headers.reset();
-        for cookie in self.response_headers.cookies() {
-            apply_login_cookie(cookie, headers);
-        }
-        self.caller = None;
-        self.scripts = None;
-        self.cache = None;
-        self.web_call = None;
-        self.record.shape = None;
-        self.record.trial = None;
-        if let Some(watched) = self.record.watched.take() {
-            // Only the next pass counts for the judge.
-            watched.set_waiting(true);
         }
     }
 }

@@ -67,7 +67,8 @@ impl Exchange<'_> {
             for item in bill.items.extract_if(.., |item| {
                 chain.iter().all(|attached| attached.name != item.policy)
             }) {
-                self.response_headers
+                self.carried
+                    .guard_headers
                     .limits
                     .retain(|state| state.policy != item.policy);
             }
@@ -78,11 +79,17 @@ impl Exchange<'_> {
                 .and_then(|spec| spec.authentication.as_ref())
                 .is_some_and(|methods| methods.exempt_preflights)
         };
-        for attached in chain
-            .iter()
-            .filter(|attached| attached.spec().is_some() && !self.counted.contains(&attached.name))
-        {
+        for attached in chain.iter().filter(|attached| attached.spec().is_some()) {
             let policy = &attached.name;
+            // An earlier pass may have admitted the request, and may also have returned its ticket since.
+            if self
+                .record
+                .bill
+                .as_ref()
+                .is_some_and(|bill| bill.includes(policy))
+            {
+                continue;
+            }
             let Some(settings) = table.quotas().get(policy) else {
                 continue;
             };
@@ -91,7 +98,7 @@ impl Exchange<'_> {
                 .callers_for(caller.callers(), matched, policy);
             match meters.admit(table, policy, settings, &callers, clock::now()) {
                 Ok((ticket, state)) => {
-                    self.response_headers.limits.extend(state);
+                    self.carried.guard_headers.limits.extend(state);
                     self.record.bill.get_or_insert_default().items.push(Item {
                         policy: policy.clone(),
                         settings: Arc::clone(settings),
@@ -107,7 +114,7 @@ impl Exchange<'_> {
                         .note_late_refusal(policy, "quota", || denial.detail().to_owned());
                     let error = ProxyError::over_quota(policy, &denial);
                     if let Denial::Exhausted(state) = denial {
-                        self.response_headers.limits.push(state);
+                        self.carried.guard_headers.limits.push(state);
                     }
                     return Err(error);
                 }
@@ -118,6 +125,10 @@ impl Exchange<'_> {
 }
 
 impl Bill {
+    fn includes(&self, policy: &Name) -> bool {
+        self.items.iter().any(|item| item.policy == *policy)
+    }
+
     pub(super) fn counts_tokens(&self) -> bool {
         self.items
             .iter()

@@ -104,7 +104,7 @@ impl Exchange<'_> {
     ) -> Result<Option<RequestBody>, ProxyError> {
         let worker = self.connection.worker();
         let service = &backend.service.id.name;
-        let caller = self.caller.as_deref();
+        let caller = self.pass.caller.as_deref();
         let is_scripted = caller.is_some_and(|caller| caller.scripted.body.is_some());
         let is_rewritten = is_scripted
             || self
@@ -114,11 +114,7 @@ impl Exchange<'_> {
                 .is_some_and(|bill| bill.counts_tokens());
         let limit = body_limit(routed, caller);
         // An earlier service, or the pass before a wait, may have buffered this very body.
-        let earlier = self
-            .buffered
-            .as_ref()
-            .filter(|_| !is_rewritten)
-            .and_then(|body| body.again());
+        let earlier = self.carried.buffered().filter(|_| !is_rewritten);
         let fits = |length| limit.is_none_or(|limit| length <= limit);
         let body = match earlier
             .filter(|body| body.is_buffered() && body.size_hint().exact().is_some_and(fits))
@@ -164,7 +160,7 @@ impl Exchange<'_> {
                         note_shortage(worker, service, "request", &shortage);
                         // From here on, it is copied and limited like any body that streams.
                         request.body = as_received(body);
-                        if !is_rewritten && (spare.is_some() || self.record.wait.is_some()) {
+                        if !is_rewritten && (spare.is_some() || self.carried.restart().is_some()) {
                             let bytes_max =
                                 backend.options.and_then(|options| options.kept_bytes_max);
                             let copy = Spare::of(request, bytes_max).body;
@@ -192,20 +188,19 @@ impl Exchange<'_> {
 
     /// Makes the buffer the copy for a fallback and for a wait, which would otherwise keep the body again.
     fn share(&mut self, body: &RequestBody, spare: Option<&mut Spare>) {
-        let of_wait = self
-            .record
-            .wait
-            .as_mut()
-            .and_then(|wait| wait.body.as_mut());
-        for copy in spare
-            .map(|spare| &mut spare.body)
-            .into_iter()
-            .chain(of_wait)
-        {
+        let replace = |copy: &mut RequestBody| {
             if let Some(again) = body.again() {
                 std::mem::replace(copy, again).stop_keeping();
             }
+        };
+        if let Some(spare) = spare {
+            replace(&mut spare.body);
         }
-        self.buffered = body.again().map(Box::new);
+        if let Some(restart) = self.carried.restart()
+            && let Some(copy) = &mut *restart.body.borrow_mut()
+        {
+            replace(copy);
+        }
+        self.carried.rare().buffered = body.again();
     }
 }

@@ -47,9 +47,10 @@ impl ExchangeRecord {
             trial: self.served_by(),
             grpc_status: self.failure.grpc_status,
             wait_duration: self
-                .wait
+                .failure
+                .setbacks
                 .as_ref()
-                .map(|wait| wait.seconds)
+                .map(|setbacks| setbacks.wait_seconds)
                 .filter(|seconds| *seconds > 0.0),
             ..fields.cache.with_outcome(outcome, self.status.as_u16())
         };

@@ -18,6 +18,7 @@ use raftgate_upstream::{BodyProgress, Endpoint};
 use super::ending::Awaited;
 use super::{ExchangeRecord, cut};
 use crate::message::protocol::Protocol;
+use crate::worker::waiting::Turn;
 
 const TARGET_BYTES_MAX: usize = 128;
 /// The number of attempts in a record. The last one is always among them.
@@ -72,6 +73,9 @@ pub(super) struct Setbacks {
     /// The outcome that the gateway's error gives the request.
     pub(super) error: Option<RequestOutcome>,
     pub(super) attempts: Vec<KeptAttempt>,
+    first_wait: Option<Turn>,
+    /// The time of all waits for an endpoint.
+    pub(super) wait_seconds: f64,
 }
 
 impl FailureFacts {
@@ -169,9 +173,25 @@ impl ExchangeRecord {
         attempts.push(attempt);
     }
 
+    /// Records that the request begins to wait for an endpoint.
+    pub(crate) fn note_waiting(&self) {
+        self.with_use(|entry| entry.place = None);
+        if let Some(watched) = &self.watched {
+            watched.set_waiting(true);
+        }
+    }
+
+    /// Returns the start and the position of the request's first wait, which later waits continue.
+    pub(crate) fn first_wait(&mut self) -> &mut Option<Turn> {
+        &mut self.failure.setbacks().first_wait
+    }
+
     /// Records a wait for an endpoint, which has lasted from `start` until now.
     #[cold]
     pub(crate) fn note_wait(&mut self, start: Instant) {
+        if let Some(watched) = &self.watched {
+            watched.set_waiting(false);
+        }
         let seconds = time::since(start).as_secs_f64();
         let attempt = KeptAttempt {
             service: self.service_name().to_owned(),
@@ -180,7 +200,7 @@ impl ExchangeRecord {
             seconds,
             result: "waited for an endpoint".to_owned(),
         };
-        self.wait.get_or_insert_default().seconds += seconds;
+        self.failure.setbacks().wait_seconds += seconds;
         self.note_delay("wait for an endpoint", start);
         let attempts = &mut self.failure.setbacks().attempts;
         attempts.truncate(ATTEMPTS_MAX - 1);

@@ -40,7 +40,6 @@ pub(super) use self::service::EndpointGuard;
 use self::trace::Tracing;
 use super::bill::Bill;
 use super::forward::outcome::Outcome;
-use super::wait::Wait;
 use crate::connection::Downstream;
 use crate::connection::revocation::Cause;
 use crate::message::header_set::HeaderSet;
@@ -95,10 +94,6 @@ pub(crate) struct ExchangeRecord {
     pub(super) shape: Option<Box<PendingShape>>,
     pub(super) trial: Option<Box<Part>>,
     pub(super) watched: Option<Rc<Watched>>,
-    /// The state of a request that may wait for an endpoint, or has waited.
-    pub(super) wait: Option<Box<Wait>>,
-    /// The random number from which the request's groups in trials follow, or 0 until it is needed.
-    pub(super) trial_seed: u32,
     /// The key of the exchange's entry in the worker's [`uses`](crate::worker::uses).
     use_key: u32,
 }
@@ -180,8 +175,6 @@ impl ExchangeRecord {
         Box::new(ExchangeRecord {
             started,
             use_key: worker.uses.add(Some(connection), Kind::Request, started),
-            wait: None,
-            trial_seed: 0,
             method: method_label(request.method()),
             version: request.version(),
             reported: Reported::of(connection, request.headers()),
@@ -258,6 +251,16 @@ impl ExchangeRecord {
             log.captures = logged_captures(matched);
             let is_traced = log.tracing.is_some();
             log.pattern = is_traced.then(|| matched.route_match().path.value.to_string());
+        }
+    }
+
+    /// Discards the samples of the rule, because the request is matched again.
+    pub(crate) fn leave_rule(&mut self) {
+        self.shape = None;
+        self.trial = None;
+        if let Some(watched) = self.watched.take() {
+            // Only the next pass counts for the judge.
+            watched.set_waiting(true);
         }
     }
 

@@ -25,6 +25,7 @@ use self::outcome::Outcome;
 use self::retry::Next;
 use super::exchange_record::ExchangeRecord;
 use super::prepare::backend::{Backend, set_host};
+use super::wait;
 use crate::connection::Downstream;
 use crate::message::error::ProxyError;
 use crate::message::upgrade::Upgrade;
@@ -84,7 +85,7 @@ pub(super) async fn forward(
         // The endpoints may have changed during the upload.
         newer = Some(current_version(destination, record));
     }
-    record.note_unserved(false);
+    backend.note_unserved(false);
     loop {
         let upstreams = &connection.worker().upstreams;
         let chosen = choose_endpoint(
@@ -162,7 +163,7 @@ pub(super) async fn forward(
                     tried.clear();
                     Next::now(request)
                 } else {
-                    record.note_unserved(true);
+                    backend.note_unserved(true);
                     attempts.without_connection(request, &failure)?
                 }
             }
@@ -174,7 +175,7 @@ pub(super) async fn forward(
             waited.ok_or_else(|| ProxyError::response_timeout(&service.id.name))?;
         }
         newer = Some(current_version(destination, record));
-        record.note_unserved(false);
+        backend.note_unserved(false);
         request = next.request;
         may_reuse = next.may_reuse;
         request.body_mut().hold_anew();
@@ -236,21 +237,27 @@ async fn unserved(
     record: &mut ExchangeRecord,
 ) -> Result<(), ProxyError> {
     let (worker, table, service) = (connection.worker(), backend.table(), &backend.service);
-    record.note_unserved(true);
+    backend.note_unserved(true);
     if worker.wait_limit(table, service).is_none() || record.is_background {
         return Err(error);
     }
     // A wait is no failure for the breaker.
     record.outcome = Outcome::Excused;
-    if record.plan_restart(service, request.method().is_idempotent())
+    let is_repeatable = request.method().is_idempotent() || !record.may_be_processed;
+    if (is_repeatable && backend.plan_restart())
         || worker.upstreams.has_usable_fallback(table, service)
     {
         return Err(error);
     }
-    record
-        .wait_for(connection, backend.matched, service, request.headers())
-        .await?;
-    record.note_unserved(false);
+    wait::for_endpoint(
+        connection,
+        backend.matched,
+        service,
+        request.headers(),
+        record,
+    )
+    .await?;
+    backend.note_unserved(false);
     Ok(())
 }
 

@@ -46,18 +46,18 @@ impl Exchange<'_> {
         let has_options = chain
             .iter()
             .any(|policy| table.modifiers_of(policy).is_some());
-        self.scripts = has_options.then(|| Scripts::of(table, &shaping)).flatten();
+        self.pass.scripts = has_options.then(|| Scripts::of(table, &shaping)).flatten();
 
         // Remove the client's claims, and renew its session.
         let mut caller = self.screen(routed, chain, &mut head.headers, backend.as_deref());
-        if self.scripts.is_some() || is_fallback || judges_method(chain) {
+        if self.pass.scripts.is_some() || is_fallback || judges_method(chain) {
             remove_where(&mut head.headers, overrides_method);
         }
         let mut renewed = Renewed::default();
         if renewal::applies(table, chain) {
             renewed = Box::pin(renewal::renew(routed, chain, &mut head.headers)).await;
             if !renewed.cookies.is_empty() {
-                self.response_headers.cookies = std::mem::take(&mut renewed.cookies);
+                self.carried.guard_headers.cookies = std::mem::take(&mut renewed.cookies);
             }
         }
 
@@ -95,10 +95,10 @@ impl Exchange<'_> {
         if let Some((backend, keyed)) = backend.zip(keyed) {
             backend.add_modifiers(&shaping);
             if !backend.has_failed_over {
-                self.cache = Lookup::begin(routed, chain, head, backend, &caller, keyed);
+                self.pass.cache = Lookup::begin(routed, chain, head, backend, &caller, keyed);
             }
         }
-        self.caller = Some(caller);
+        self.pass.caller = Some(caller);
         if let Some((bill, target)) = self
             .record
             .bill
@@ -123,7 +123,7 @@ impl Exchange<'_> {
         headers: &mut HeaderMap,
         backend: Option<&Backend<'_>>,
     ) -> Box<CallerHeaders> {
-        if self.response_headers.compression.is_some() {
+        if self.pass.response_headers.compression.is_some() {
             offer_strong_tags(headers);
         }
         let service = backend.map(|backend| &*backend.service);
@@ -180,7 +180,7 @@ impl Exchange<'_> {
             checks,
             &services,
             &mut confinement,
-            &self.counted,
+            self.carried.counted(),
         )
         .await;
         caller.confinement = confinement;
@@ -212,7 +212,7 @@ impl Exchange<'_> {
                 head.uri.query(),
             )
         });
-        self.response_headers.limits = std::mem::take(&mut refusal.limits);
+        self.carried.guard_headers.limits = std::mem::take(&mut refusal.limits);
         if routed.matched.snapshot.has_logins() {
             let refused = login::refusals::Refused {
                 routed,
@@ -246,7 +246,7 @@ impl Exchange<'_> {
         head: &request::Parts,
         passed: &mut Passed,
     ) {
-        let headers = &mut self.response_headers;
+        let headers = &mut self.carried.guard_headers;
         headers.cookies.append(&mut passed.cookies);
         if headers.limits.is_empty() {
             headers.limits = std::mem::take(&mut passed.limits);

@@ -34,27 +34,38 @@ pub(super) struct ResponseHeaders {
 
     security: Option<Box<SecurityAdvice>>,
     compression: Option<Box<CompressionOffer>>,
-    /// The cookies set by authorization services, and by the renewal of a session.
-    cookies: Vec<HeaderValue>,
-    pub(super) limits: Vec<LimitState>,
     /// Whether a filter sets or removes `Alt-Svc`.
     pub(super) has_own_offer: bool,
     /// The error pages, or `None` if no policies were looked up.
     pub(super) error_pages: Option<Vec<Arc<ErrorPage>>>,
 }
 
+/// The response headers that result from the guards. They describe the request, and so outlast its rule.
+#[derive(Debug, Default)]
+pub(super) struct GuardHeaders {
+    /// The cookies set by authorization services, and by the renewal of a session.
+    cookies: Vec<HeaderValue>,
+    pub(super) limits: Vec<LimitState>,
+}
+
+impl GuardHeaders {
+    pub(super) fn cookies(&self) -> &[HeaderValue] {
+        &self.cookies
+    }
+}
+
 impl ResponseHeaders {
     /// Adds the headers to a response. Error responses need them too, because a web page can read
     /// an error only if CORS allows it.
-    pub(super) fn write(self, headers: &mut HeaderMap) {
+    pub(super) fn write(self, of_guards: GuardHeaders, headers: &mut HeaderMap) {
         if let Some(sharing) = self.sharing {
             sharing.write(headers);
         }
-        for cookie in self.cookies {
+        for cookie in of_guards.cookies {
             renewal::forbid_storing(&cookie, headers);
             headers.append(SET_COOKIE, cookie);
         }
-        rate_limit::write(&self.limits, headers);
+        rate_limit::write(&of_guards.limits, headers);
         if let Some(security) = self.security {
             security.write(headers);
         }
@@ -68,19 +79,6 @@ impl ResponseHeaders {
         length: Option<u64>,
     ) -> Option<ContentCoding> {
         self.compression.as_ref()?.apply(head, length)
-    }
-
-    /// Forgets the rule and its policies. The cookies and the states of limits still describe this request.
-    pub(super) fn reset(&mut self) {
-        *self = ResponseHeaders {
-            cookies: std::mem::take(&mut self.cookies),
-            limits: std::mem::take(&mut self.limits),
-            ..ResponseHeaders::default()
-        };
-    }
-
-    pub(super) fn cookies(&self) -> &[HeaderValue] {
-        &self.cookies
     }
 
     /// Applies the rule's `CORS` filter, which takes precedence over all policies.

@@ -1,6 +1,7 @@
 //! Chooses the backend for a request.
 
 use std::borrow::Cow;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use http::header::HOST;
@@ -21,6 +22,7 @@ use super::session::Session;
 use super::variables::Variables;
 use crate::connection::Downstream;
 use crate::exchange::Routed;
+use crate::exchange::wait::Restart;
 use crate::message::filter;
 use crate::message::sub_path::{SubPath, after_prefix, is_same_host};
 
@@ -47,6 +49,8 @@ pub(crate) struct Backend<'a> {
     pub(crate) options: Option<&'a ServiceOptions>,
     /// Whether the endpoints of another service have failed to serve the request.
     pub(crate) has_failed_over: bool,
+    /// The means to start again after a wait, if the request has a copy.
+    pub(in crate::exchange) restart: Option<Rc<Restart>>,
     rare: Option<Box<Rare<'a>>>,
 }
 
@@ -86,6 +90,7 @@ impl DetachedBackend {
             session: None,
             key: self.key,
             sub_path: None,
+            restart: None,
             rare: None,
         }
     }
@@ -109,6 +114,7 @@ impl<'a> Backend<'a> {
             session: session.and_then(|session| session.at(target)),
             key: None,
             sub_path: None,
+            restart: None,
             policies: &decision.policies,
             options: target.options,
             has_failed_over: target.has_failed_over,

@@ -113,8 +113,11 @@ pub(super) fn prepare(
             None => request_body(routed, backend, caller.as_deref(), &head, body),
         };
         // A request with an optional upgrade is still mirrored, without the upgrade.
-        let skips_mirrors =
-            backend.has_failed_over || record.wait.as_ref().is_some_and(|wait| wait.skips_mirrors);
+        let skips_mirrors = backend.has_failed_over
+            || backend
+                .restart
+                .as_ref()
+                .is_some_and(|restart| restart.skips_mirrors);
         if !upgrade.as_ref().is_some_and(Upgrade::is_needed) && !skips_mirrors {
             let before = |place| {
                 let (earlier, mut copy) = (filters.get(..place)?, untouched.clone()?);

@@ -82,7 +82,7 @@ impl Exchange<'_> {
         request: &mut Incoming,
         backend: Option<&Backend<'_>>,
     ) -> Result<(), Early> {
-        let (Some(scripts), Some(caller)) = (&mut self.scripts, &mut self.caller) else {
+        let (Some(scripts), Some(caller)) = (&mut self.pass.scripts, &mut self.pass.caller) else {
             return Ok(());
         };
         let (head, body, record) = (&mut request.head, &mut request.body, &mut self.record);
@@ -151,7 +151,7 @@ impl Exchange<'_> {
                 !changed.contains(name) && changed.iter().any(|own| is_spelled_like(name, own))
             };
             remove_where(&mut message.headers, is_other_spelling);
-            if let Some(lookup) = &mut self.cache {
+            if let Some(lookup) = &mut self.pass.cache {
                 lookup.note_script(&message.read, &changed);
             }
             caller.add_scripted(changed, is_of_service);
