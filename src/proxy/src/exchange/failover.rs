@@ -3,6 +3,7 @@
 //! The fallback starts from the client's own request, so nothing that was added for the first service reaches it.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use http::{HeaderName, request};
 use http_body::Body as _;
@@ -16,7 +17,7 @@ use raftgate_table::policy::is_impersonal;
 use raftgate_table::troubles::Event;
 use raftgate_table::{AttachedPolicy, Attachment, Snapshot};
 use raftgate_upstream::wire::Trailers;
-use raftgate_upstream::{ClientBody, Keep, RequestBody, StreamBody};
+use raftgate_upstream::{Budgets, ClientBody, Keep, RequestBody, StreamBody};
 
 use super::respond::Reply;
 use super::{Dispatch, Exchange, Incoming};
@@ -54,20 +55,28 @@ impl Spare {
     }
 
     /// Copies the request if its service has a fallback.
-    pub(super) fn keep(decision: &Decision<'_>, request: &mut Incoming) -> Option<Box<Spare>> {
+    pub(super) fn keep(
+        decision: &Decision<'_>,
+        request: &mut Incoming,
+        budgets: &Arc<Budgets>,
+    ) -> Option<Box<Spare>> {
         decision.failover()?;
         let bytes_max = decision.target?.options?.kept_bytes_max;
-        let spare = Spare::of(request, bytes_max);
+        let spare = Spare::of(request, bytes_max, budgets);
         request.body = as_received(spare.body.again()?);
         Some(Box::new(spare))
     }
 
     /// Copies a request, and takes its body. The copy keeps up to `bytes_max` of what its readers have read.
-    pub(super) fn of(request: &mut Incoming, bytes_max: Option<usize>) -> Spare {
+    pub(super) fn of(
+        request: &mut Incoming,
+        bytes_max: Option<usize>,
+        budgets: &Arc<Budgets>,
+    ) -> Spare {
         let original = std::mem::replace(&mut request.body, ClientBody::Empty);
         let trailers = || Trailers::of_request(&request.head.headers, |_| false);
         Spare {
-            body: RequestBody::new(original, trailers, None).keep_up_to(Keep::Long, bytes_max),
+            body: RequestBody::new(original, trailers, None).keep(Keep::Long, bytes_max, budgets),
             head: request.head.clone(),
             present: request.present,
             upgrade: request.upgrade.clone(),

@@ -452,7 +452,7 @@ impl<'c> Exchange<'c> {
         if is_plain && !routed.matched.rule.is_grpc() {
             return None;
         }
-        let spare = Spare::keep(decision, request);
+        let spare = Spare::keep(decision, request, &self.connection.worker().budgets);
         self.pass.web_call = WebCall::translate(routed.matched, decision, request);
         spare
     }

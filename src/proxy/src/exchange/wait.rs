@@ -175,8 +175,9 @@ impl Exchange<'_> {
     #[cold]
     #[inline(never)]
     pub(super) fn keep_original(&mut self, request: &mut Incoming) -> Result<(), ProxyError> {
+        let budgets = &self.connection.worker().budgets;
         let original = Original {
-            request: Spare::of(request, Some(BODY_BYTES_MAX)),
+            request: Spare::of(request, Some(BODY_BYTES_MAX), budgets),
             is_mirrored: false,
             restart: Rc::default(),
         };
@@ -217,7 +218,8 @@ impl Exchange<'_> {
             if table.needs_computed_headers() {
                 let mut request = original.again()?;
                 *matched = self.examine(table, &mut request, admitted).await?;
-                original.request = Spare::of(&mut request, Some(BODY_BYTES_MAX));
+                let budgets = &connection.worker().budgets;
+                original.request = Spare::of(&mut request, Some(BODY_BYTES_MAX), budgets);
             } else {
                 *matched = self.find_rule(table, &original.request.head, admitted)?;
             }

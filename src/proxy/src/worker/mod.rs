@@ -179,7 +179,7 @@ pub(super) struct Worker {
     pub(super) scripts: Runner,
     pub(super) trials: trials::WorkerTrials,
     cache: CacheHandle,
-    budgets: Arc<Budgets>,
+    pub(super) budgets: Arc<Budgets>,
     /// The size of the bodies in memory for the scripts of each team or policy.
     script_bytes: RefCell<HashMap<Name, Rc<Cell<usize>>>>,
     /// The sequence for weighted choices, and the generator of all other random numbers.
@@ -269,7 +269,6 @@ impl Worker {
     fn new(setup: &Setup) -> Worker {
         let Setup { live, metrics, .. } = setup;
         let (clients, endpoints) = (Arc::clone(&setup.clients), Arc::clone(&setup.endpoints));
-        setup.budgets.enter();
         Worker {
             budgets: Arc::clone(&setup.budgets),
             revision_waiters: RevisionWaiters::new(live),

@@ -12,6 +12,7 @@ use http::HeaderMap;
 use http_body::{Frame, SizeHint};
 use tokio::sync::Notify;
 
+use super::budget::Account;
 use super::store::{Cursor, Store};
 use super::{BodyError, BodyProgress, BodyState};
 
@@ -66,9 +67,9 @@ pub struct BodyCopy {
 pub struct CopyWatch(Option<Rc<Shared>>);
 
 /// Creates a copy for a body of the given length.
-pub(crate) fn tap(length: SizeHint) -> (Tap, BodyCopy, CopyWatch) {
+pub(crate) fn tap(length: SizeHint, account: Account) -> (Tap, BodyCopy, CopyWatch) {
     let buffer = Buffer {
-        bytes: Store::default(),
+        bytes: Store::of(account),
         read: Cursor::default(),
         trailers: None,
         end: End::Open,
@@ -129,7 +130,7 @@ impl Buffer {
         if self.end == End::Open {
             self.end = end;
             if end != End::Complete {
-                self.bytes = Store::default();
+                self.bytes.clear();
             }
             self.wake();
         }

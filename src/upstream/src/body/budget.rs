@@ -3,7 +3,6 @@
 //! A client can take at most as much as it leaves free. One client therefore gets half of a budget, a
 //! second one half of the rest, and something always remains for the next.
 
-use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
@@ -17,11 +16,6 @@ use thiserror::Error;
 
 /// The size up to which a body is short. Longer ones get only half of the memory.
 pub(super) const SHORT_BYTES_MAX: u64 = 64 * 1024;
-
-thread_local! {
-    /// The budgets of this worker's node. The released ways to keep a body cannot be given them.
-    static CURRENT: RefCell<Option<Arc<Budgets>>> = const { RefCell::new(None) };
-}
 
 /// The reason why a body cannot be kept.
 #[derive(Debug, Error)]
@@ -71,7 +65,7 @@ pub(super) enum Medium {
 type Usage = [AtomicU64; 2];
 
 /// The budgets that all workers of a node share.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Budgets {
     pub(super) settings: Settings,
     used: Usage,
@@ -91,11 +85,6 @@ impl Budgets {
         }
     }
 
-    /// Makes these the budgets for all bodies on the calling thread.
-    pub fn enter(self: &Arc<Self>) {
-        CURRENT.set(Some(Arc::clone(self)));
-    }
-
     /// Returns the used bytes of memory and of the disk.
     pub fn used(&self) -> [u64; 2] {
         self.used
@@ -113,18 +102,15 @@ pub struct Account {
 
 impl Account {
     /// Returns the node's own account.
-    pub(super) fn of_node() -> Account {
-        let budgets =
-            CURRENT.with_borrow_mut(|current| Arc::clone(current.get_or_insert_default()));
+    pub(crate) fn of_node(budgets: &Arc<Budgets>) -> Account {
         Account {
-            budgets,
+            budgets: Arc::clone(budgets),
             client: None,
         }
     }
 
     /// Returns the account of an IPv4 address or an IPv6 /64.
-    pub fn of_client(address: IpAddr) -> Account {
-        let budgets = Account::of_node().budgets;
+    pub fn of_client(budgets: &Arc<Budgets>, address: IpAddr) -> Account {
         let mut clients = budgets.clients.lock();
         if clients.len() == clients.capacity() {
             clients.retain(|_, usage| usage.strong_count() > 0);
@@ -136,7 +122,7 @@ impl Account {
         *known = Arc::downgrade(&usage);
         drop(clients);
         Account {
-            budgets,
+            budgets: Arc::clone(budgets),
             client: Some(usage),
         }
     }

@@ -13,6 +13,7 @@ mod tests;
 use std::cell::Cell;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,7 @@ use raftgate_base::time;
 use thiserror::Error;
 
 use self::body_copy::{BodyCopy, CopyWatch, Tap, tap};
-use self::budget::{Account, Shortage};
+use self::budget::{Account, Budgets, Shortage};
 use self::client_body::{ClientBody, ClientBodyError};
 use self::expect_continue::ContinueTimeout;
 use self::replay::{Keep, Replay};
@@ -278,16 +279,12 @@ impl RequestBody {
     }
 
     /// Starts buffering the beginning of the body, so that [`again`](RequestBody::again) can replay
-    /// it.
-    pub fn keep(self, keep: Keep) -> RequestBody {
-        self.keep_up_to(keep, None)
-    }
-
-    /// Works like [`RequestBody::keep`], with another limit if one is given.
-    pub fn keep_up_to(self, keep: Keep, bytes_max: Option<usize>) -> RequestBody {
+    /// it. `bytes_max` replaces the limit of `keep`.
+    pub fn keep(self, keep: Keep, bytes_max: Option<usize>, budgets: &Arc<Budgets>) -> RequestBody {
         match self {
             RequestBody::Stream(stream) => {
-                RequestBody::Replay(Box::new(Replay::new(stream, keep, bytes_max)))
+                let account = Account::of_node(budgets);
+                RequestBody::Replay(Box::new(Replay::new(stream, keep, bytes_max, account)))
             }
             other => other,
         }
@@ -371,10 +368,10 @@ impl RequestBody {
     /// Returns a copy that is filled while this body is read, and a watch that reports if the copy
     /// lags. Returns `None` if this body is itself a copy, or a replay that is not fully buffered, because
     /// its beginning may already have been read.
-    pub fn tap(&mut self) -> Option<(RequestBody, CopyWatch)> {
+    pub fn tap(&mut self, budgets: &Arc<Budgets>) -> Option<(RequestBody, CopyWatch)> {
         match self {
             RequestBody::Empty => Some((RequestBody::Empty, CopyWatch::idle())),
-            RequestBody::Stream(stream) => Some(stream.tap()),
+            RequestBody::Stream(stream) => Some(stream.tap(budgets)),
             RequestBody::Replay(replay) if replay.is_buffered() => {
                 self.again().zip(Some(CopyWatch::idle()))
             }
@@ -394,8 +391,8 @@ impl RequestBody {
 }
 
 impl Stream {
-    fn tap(&mut self) -> (RequestBody, CopyWatch) {
-        let (tap, copy, watch) = tap(self.size_hint());
+    fn tap(&mut self, budgets: &Arc<Budgets>) -> (RequestBody, CopyWatch) {
+        let (tap, copy, watch) = tap(self.size_hint(), Account::of_node(budgets));
         self.taps.push(tap);
         (RequestBody::Copy(Box::new(copy)), watch)
     }

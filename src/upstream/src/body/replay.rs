@@ -59,7 +59,12 @@ pub struct Replay {
 }
 
 impl Replay {
-    pub(crate) fn new(stream: Box<Stream>, keep: Keep, bytes_max: Option<usize>) -> Replay {
+    pub(crate) fn new(
+        stream: Box<Stream>,
+        keep: Keep,
+        bytes_max: Option<usize>,
+        account: Account,
+    ) -> Replay {
         let bytes_max = match (bytes_max, keep) {
             (Some(bytes), _) => bytes as u64,
             (None, Keep::Short) => SHORT_BYTES_MAX,
@@ -68,7 +73,7 @@ impl Replay {
         let is_too_long = keep != Keep::Beginning && stream.size_hint().lower() > bytes_max;
         let source = ReplayState {
             stream,
-            kept: Store::default(),
+            kept: Store::of(account),
             bytes_max,
             unkept: None,
             trailers: None,
@@ -79,9 +84,7 @@ impl Replay {
     }
 
     pub(super) fn buffering(stream: Box<Stream>, account: Account) -> Replay {
-        let replay = Replay::new(stream, Keep::Beginning, Some(0));
-        replay.source.borrow_mut().kept = Store::of(account);
-        replay
+        Replay::new(stream, Keep::Beginning, Some(0), account)
     }
 
     pub(super) fn poll_buffer(
@@ -133,7 +136,7 @@ impl Replay {
         let source = self.source.borrow();
         let fits = |upper| {
             upper <= source.bytes_max
-                && Account::of_node()
+                && Account::of_node(&source.kept.account.budgets)
                     .check(Medium::Memory, upper, upper)
                     .is_ok()
         };
@@ -258,7 +261,7 @@ impl ReplayState {
     /// Stops buffering and frees the buffer.
     fn cut(&mut self) {
         self.is_cut = true;
-        self.kept = Store::default();
+        self.kept.clear();
     }
 
     fn take_unkept(&mut self) -> Option<Bytes> {

@@ -93,7 +93,7 @@ struct OnDisk {
 }
 
 /// The kept bytes of one body.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Store {
     /// The parts in their order. Those in memory come last.
     parts: VecDeque<Part>,
@@ -104,21 +104,27 @@ pub struct Store {
     memory_start: u64,
     /// The offset before which the bytes are gone.
     discarded: u64,
-    /// The payer, or `None` for the node.
-    account: Option<Account>,
+    pub(super) account: Account,
     disk: Option<Box<OnDisk>>,
 }
 
 impl Store {
     /// Creates a store whose bytes count for this account.
     pub fn of(account: Account) -> Store {
-        let mut store = Store::default();
-        store.account = Some(account);
-        store
+        Store {
+            parts: VecDeque::new(),
+            tail: None,
+            length: 0,
+            memory_start: 0,
+            discarded: 0,
+            account,
+            disk: None,
+        }
     }
 
-    fn account(&mut self) -> &Account {
-        self.account.get_or_insert_with(Account::of_node)
+    /// Frees all bytes, and starts again at offset 0.
+    pub(super) fn clear(&mut self) {
+        *self = Store::of(self.account.clone());
     }
 
     /// Returns the number of all bytes that were added.
@@ -146,7 +152,7 @@ impl Store {
             let (small, lease) = match &mut self.tail {
                 Some(tail) => tail,
                 None => {
-                    let lease = self.account().lease(Medium::Memory);
+                    let lease = self.account.lease(Medium::Memory);
                     self.tail.insert((Vec::new(), lease))
                 }
             };
@@ -154,7 +160,7 @@ impl Store {
             small.extend_from_slice(data);
             self.length += bytes;
         } else {
-            let mut lease = self.account().lease(Medium::Memory);
+            let mut lease = self.account.lease(Medium::Memory);
             lease.grow(bytes, own)?;
             // The original may be part of a larger buffer.
             let piece = Rc::new(Piece {
@@ -229,8 +235,7 @@ impl Store {
         let mut pieces = Vec::from_iter(in_memory.map(|piece| piece.bytes.clone()));
         pieces.reverse();
         let disk = self.disk.get_or_insert_with(|| {
-            let account = self.account.get_or_insert_with(Account::of_node);
-            let spill = Arc::new(Spill::new(account));
+            let spill = Arc::new(Spill::new(&self.account));
             Box::new(OnDisk {
                 spill,
                 writing: None,

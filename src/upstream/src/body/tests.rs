@@ -13,7 +13,7 @@ use super::store::{Cursor, Store};
 
 const KIB: usize = 1024;
 
-/// Gives this thread budgets of 1 MiB of memory and 8 MiB of a temporary directory.
+/// Returns budgets of 1 MiB of memory and 8 MiB of a temporary directory.
 fn budgets(change: impl FnOnce(&mut BufferConfig)) -> (Arc<Budgets>, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let mut config = NodeConfig::clone(&Settings::default().get());
@@ -25,12 +25,14 @@ fn budgets(change: impl FnOnce(&mut BufferConfig)) -> (Arc<Budgets>, tempfile::T
     };
     change(&mut config.local.buffers);
     let budgets = Arc::new(Budgets::new(Settings::new(config)));
-    budgets.enter();
     (budgets, dir)
 }
 
-fn store_of(client: u8) -> Store {
-    Store::of(Account::of_client(Ipv4Addr::new(10, 0, 0, client).into()))
+fn store_of(budgets: &Arc<Budgets>, client: u8) -> Store {
+    Store::of(Account::of_client(
+        budgets,
+        Ipv4Addr::new(10, 0, 0, client).into(),
+    ))
 }
 
 async fn keep(store: &mut Store, data: &[u8]) -> Result<(), Shortage> {
@@ -62,7 +64,7 @@ async fn fill(store: &mut Store) -> (&'static str, u64) {
 #[tokio::test]
 async fn a_body_that_is_kept_twice_has_one_copy() {
     let (budgets, _dir) = budgets(|_| {});
-    let mut both = [Store::default(), Store::default()];
+    let mut both = [(); 2].map(|()| Store::of(Account::of_node(&budgets)));
     let pieces = [vec![1; 3], vec![2; 5000], vec![3; 4]];
     for mut piece in pieces.clone().map(Bytes::from) {
         assert!(both.iter_mut().all(|store| store.keep(&mut piece).is_ok()));
@@ -76,13 +78,13 @@ async fn a_body_that_is_kept_twice_has_one_copy() {
 fn long_bodies_leave_memory_to_short_ones_and_those_to_buffers() {
     let (budgets, _dir) = budgets(|_| {});
     let kept = |bytes| {
-        let mut store = Store::default();
+        let mut store = Store::of(Account::of_node(&budgets));
         store.keep(&mut vec![0; bytes].into()).ok().map(|()| store)
     };
     let long = Vec::from_iter(std::iter::from_fn(|| kept(128 * KIB)));
     let mut short = Vec::from_iter(std::iter::from_fn(|| kept(64 * KIB)));
     assert_eq!((long.len(), short.len(), kept(1).is_some()), (4, 4, false));
-    let mut buffer = Store::of(Account::of_client([192, 0, 2, 1].into()));
+    let mut buffer = Store::of(Account::of_client(&budgets, [192, 0, 2, 1].into()));
     assert!(buffer.keep(&mut vec![0; 64 * KIB].into()).is_ok());
     drop(buffer);
     short.pop();
@@ -97,7 +99,7 @@ async fn any_order_of_writes_and_reads_returns_the_bytes_and_the_budget() {
         budgets(|config| (config.memory, config.disk) = (Some(8 << 20), Some(64 << 20)));
     for seed in 0..20 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let (mut store, mut cursor) = (store_of(1), Cursor::default());
+        let (mut store, mut cursor) = (store_of(&budgets, 1), Cursor::default());
         let (mut written, mut received) = (Vec::new(), Vec::new());
         let mut unkept = None;
         for _ in 0..200 {
@@ -131,7 +133,7 @@ async fn any_order_of_writes_and_reads_returns_the_bytes_and_the_budget() {
 #[tokio::test]
 async fn each_client_takes_at_most_as_much_as_it_leaves() {
     let (budgets, _dir) = budgets(|_| {});
-    let [mut first, mut again, mut second] = [1, 1, 2].map(store_of);
+    let [mut first, mut again, mut second] = [1, 1, 2].map(|client| store_of(&budgets, client));
     assert_eq!(fill(&mut first).await, ("client_share", 4096 + 64));
     assert_eq!(fill(&mut again).await, ("client_share", 64));
     assert_eq!(fill(&mut second).await, ("client_share", 2048 + 64));
@@ -157,7 +159,7 @@ async fn a_full_or_missing_disk_leaves_the_kept_bytes_readable() {
         }),
     ] {
         let (budgets, _dir) = budgets(change);
-        let mut store = store_of(1);
+        let mut store = store_of(&budgets, 1);
         assert_eq!(fill(&mut store).await, (reason, 64));
         assert_eq!(
             (read_all(&store).await.len(), budgets.used()[1]),

@@ -122,13 +122,13 @@ impl Exchange<'_> {
             Some(body) => body,
             None if request.body.is_end_stream() || is_scripted => {
                 let body = request_body(routed, backend, caller, &request.head, ClientBody::Empty);
-                let body = body.keep_up_to(Keep::Long, Some(usize::MAX));
+                let body = body.keep(Keep::Long, Some(usize::MAX), &worker.budgets);
                 // The store shares the script's bytes, so this neither waits nor fails.
                 _ = poll_fn(|cx| body.poll_buffer(cx)).await;
                 return Ok(Some(body));
             }
             None => {
-                let account = Account::of_client(self.record.client());
+                let account = Account::of_client(&worker.budgets, self.record.client());
                 self.record
                     .with_use(|entry| entry.buffers_for = Some(Arc::clone(&backend.service)));
                 // Reading the body sends `100 Continue`, so no backend is asked for it.
@@ -163,7 +163,7 @@ impl Exchange<'_> {
                         if !is_rewritten && (spare.is_some() || self.carried.restart().is_some()) {
                             let bytes_max =
                                 backend.options.and_then(|options| options.kept_bytes_max);
-                            let copy = Spare::of(request, bytes_max).body;
+                            let copy = Spare::of(request, bytes_max, &worker.budgets).body;
                             self.share(&copy, spare);
                             request.body = as_received(copy);
                         }

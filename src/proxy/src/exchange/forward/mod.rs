@@ -66,6 +66,7 @@ pub(super) async fn forward(
     let mut request = attempts.retries.keep(
         request,
         backend.options.and_then(|options| options.kept_bytes_max),
+        &connection.worker().budgets,
     );
     if let Some(secrets) = backend
         .options

@@ -166,7 +166,7 @@ fn begin(
         .upstreams
         .endpoint(service, certificate, &[])
         .map_err(|_| "no_endpoint")?;
-    let (body, watch) = body.tap().ok_or("failed")?;
+    let (body, watch) = body.tap(&worker.budgets).ok_or("failed")?;
     let mut request = Request::new(body);
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = head.uri.clone();

@@ -300,8 +300,10 @@ impl ResponseBody {
         let Some(service) = record.service() else {
             return;
         };
-        let owners = (service.id.name.clone(), Account::of_client(record.client()));
+        let service = service.id.name.clone();
         let guard = record.take_endpoint_guard();
+        let account = Account::of_client(&guard.worker().budgets, record.client());
+        let owners = (service, account);
         self.source = match std::mem::replace(&mut self.source, BodyKind::Nothing) {
             BodyKind::Streamed(Streamed::Backend(body)) if body.has_arrived() => {
                 BodyKind::Streamed(Streamed::Backend(body))

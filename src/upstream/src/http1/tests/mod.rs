@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::HeaderMap;
+use raftgate_config::Settings;
 use raftgate_model::Name;
 use raftgate_model::spec::Protocol;
 use raftgate_observe::Counter;
@@ -18,8 +19,14 @@ use raftgate_observe::Counter;
 use super::framing::{Content, Piece};
 use super::incoming::Incoming;
 use crate::addresses::{EndpointId, ResolvedEndpoint, Target};
+use crate::body::budget::{Account, Budgets};
 use crate::endpoint::idle::IdleBudget;
 use crate::endpoint::{Connects, Endpoint};
+
+/// Creates an account with its own budgets, for the copy of a body.
+fn account() -> Account {
+    Account::of_node(&Arc::new(Budgets::new(Settings::default())))
+}
 
 /// Creates a plain-text endpoint with its own idle budget.
 pub(super) fn endpoint(address: &str) -> Rc<Endpoint> {

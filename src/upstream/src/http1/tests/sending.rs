@@ -61,7 +61,10 @@ async fn send(address: &str, request: Request<RequestBody>) -> Result<u16, (Send
 
 /// Builds a complete body from `pieces`. Without a length it is sent in chunks.
 fn body(length: Option<u64>, pieces: &[&str], trailers: Option<HeaderMap>) -> RequestBody {
-    let (tap, copy, _) = tap(length.map_or(SizeHint::new(), SizeHint::with_exact));
+    let (tap, copy, _) = tap(
+        length.map_or(SizeHint::new(), SizeHint::with_exact),
+        super::account(),
+    );
     pieces
         .iter()
         .for_each(|piece| tap.fill(&mut Frame::data(Bytes::copy_from_slice(piece.as_bytes()))));

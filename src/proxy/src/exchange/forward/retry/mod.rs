@@ -28,13 +28,14 @@
 //! buffered.
 
 use std::mem;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use http::header::RETRY_AFTER;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use raftgate_base::backoff::{Backoff, jittered};
 use raftgate_model::spec::Retry;
-use raftgate_upstream::{Admission, Delivery, Keep, RequestBody};
+use raftgate_upstream::{Admission, Budgets, Delivery, Keep, RequestBody};
 
 /// The number of retries without a retry policy.
 const RETRIES_DEFAULT: u32 = 1;
@@ -205,16 +206,18 @@ impl<'a> Retries<'a> {
         &self,
         mut request: Box<Request<RequestBody>>,
         bytes_max: Option<usize>,
+        budgets: &Arc<Budgets>,
     ) -> Box<Request<RequestBody>> {
         if self.policy.is_some() || self.reports_unprocessed || request.method().is_idempotent() {
             let body = mem::replace(request.body_mut(), RequestBody::Empty);
-            *request.body_mut() = body.keep_up_to(
+            *request.body_mut() = body.keep(
                 if self.reports_unprocessed {
                     Keep::Beginning
                 } else {
                     Keep::Long
                 },
                 bytes_max,
+                budgets,
             );
         }
         request

@@ -111,7 +111,10 @@ fn request(
     let (body, tap) = match body {
         None => (RequestBody::Empty, None),
         Some((length, came)) => {
-            let (tap, copy, _) = tap(length.map_or(SizeHint::new(), SizeHint::with_exact));
+            let (tap, copy, _) = tap(
+                length.map_or(SizeHint::new(), SizeHint::with_exact),
+                super::account(),
+            );
             tap.fill(&mut Frame::data(Bytes::copy_from_slice(came.as_bytes())));
             if length == Some(came.len() as u64) {
                 tap.complete();
