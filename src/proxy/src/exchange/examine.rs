@@ -22,7 +22,7 @@ use raftgate_model::spec::{Subject, client_network};
 use raftgate_table::body::{BodyRefusal, WantedFields};
 use raftgate_table::policy::client_address;
 use raftgate_table::{Matched, Snapshot};
-use raftgate_upstream::{ClientBody, StreamBody};
+use raftgate_upstream::ClientBody;
 
 use super::admit::Admitted;
 use super::forward::within;
@@ -262,7 +262,7 @@ impl Exchange<'_> {
         if !bytes.is_empty() {
             body.frames.push_front(Frame::data(bytes.freeze()));
         }
-        request.body = StreamBody::of_frames(body, None).into();
+        request.body = ClientBody::adapted(body);
         result
     }
 }

@@ -17,7 +17,7 @@ use raftgate_table::policy::is_impersonal;
 use raftgate_table::troubles::Event;
 use raftgate_table::{AttachedPolicy, Attachment, Snapshot};
 use raftgate_upstream::wire::Trailers;
-use raftgate_upstream::{Budgets, ClientBody, Keep, RequestBody, StreamBody};
+use raftgate_upstream::{Budgets, ClientBody, Keep, RequestBody};
 
 use super::respond::Reply;
 use super::{Dispatch, Exchange, Incoming};
@@ -98,7 +98,7 @@ pub(super) fn as_received(body: RequestBody) -> ClientBody {
     if body.is_end_stream() {
         return ClientBody::Empty;
     }
-    StreamBody::of_frames(body.map_err(|_| h2::Reason::CANCEL.into()), None).into()
+    ClientBody::adapted(body.map_err(|_| h2::Reason::CANCEL.into()))
 }
 
 /// Returns the policies that may change the request. Those of a failed service only guard it.

@@ -22,7 +22,7 @@ use raftgate_model::header_value;
 use raftgate_model::web_call;
 use raftgate_table::decision::{Decision, Ending};
 use raftgate_table::{Matched, is_grpc};
-use raftgate_upstream::{ClientBody, StreamBody};
+use raftgate_upstream::ClientBody;
 
 use super::Incoming;
 use super::respond::body::Transform;
@@ -72,14 +72,10 @@ impl WebCall {
         if is_text && !request.body.is_end_stream() {
             headers.remove(CONTENT_LENGTH);
             let text = std::mem::replace(&mut request.body, ClientBody::Empty);
-            request.body = StreamBody::of_frames(
-                Decoded {
-                    text,
-                    rest: Vec::new(),
-                },
-                None,
-            )
-            .into();
+            request.body = ClientBody::adapted(Decoded {
+                text,
+                rest: Vec::new(),
+            });
         }
         Some(if is_text || wants_text {
             WebCall::Text

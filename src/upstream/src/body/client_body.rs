@@ -24,24 +24,28 @@ pub enum ClientBody {
     Empty,
     /// A body received over HTTP/1.1.
     Http1(Incoming),
-    /// A body received over a stream of HTTP/2 or HTTP/3.
+    /// A body received over HTTP/2.
     Http2(StreamBody),
-}
-
-impl From<StreamBody> for ClientBody {
-    /// Wraps the body of an HTTP/2 or HTTP/3 stream. The released enum has one variant for both.
-    fn from(body: StreamBody) -> ClientBody {
-        ClientBody::Http2(body)
-    }
+    /// A body received over HTTP/3.
+    Http3(StreamBody),
+    /// A client's body that the gateway replays, decodes or scans.
+    Adapted(StreamBody),
 }
 
 impl ClientBody {
+    /// Wraps frames that the gateway derives from a client's body.
+    pub fn adapted(
+        frames: impl Body<Data = Bytes, Error = h2::Error> + Unpin + 'static,
+    ) -> ClientBody {
+        ClientBody::Adapted(StreamBody::of_frames(frames, None))
+    }
+
     /// Returns the body if it arrives on a stream of HTTP/2 or HTTP/3.
     #[inline]
     pub fn stream(&self) -> Option<&StreamBody> {
         match self {
-            ClientBody::Http2(body) => Some(body),
-            ClientBody::Empty | ClientBody::Http1(_) => None,
+            ClientBody::Http2(body) | ClientBody::Http3(body) => Some(body),
+            ClientBody::Empty | ClientBody::Http1(_) | ClientBody::Adapted(_) => None,
         }
     }
 }
@@ -54,7 +58,7 @@ pub enum ClientBodyError {
     Http1(hyper::Error),
     /// The stream failed, or the body is malformed.
     #[error("the stream was interrupted")]
-    Http2(#[source] h2::Error),
+    Stream(#[source] h2::Error),
 }
 
 impl ClientBodyError {
@@ -66,7 +70,7 @@ impl ClientBodyError {
                     std::error::Error::source(error).and_then(|source| source.downcast_ref());
                 source.map(io::Error::kind) == Some(io::ErrorKind::InvalidData)
             }
-            ClientBodyError::Http2(error) => {
+            ClientBodyError::Stream(error) => {
                 !error.is_remote()
                     && error
                         .reason()
@@ -234,7 +238,9 @@ impl Body for ClientBody {
             ClientBody::Http1(incoming) => Pin::new(incoming)
                 .poll_frame(cx)
                 .map_err(ClientBodyError::Http1),
-            ClientBody::Http2(stream) => stream.poll_frame(cx).map_err(ClientBodyError::Http2),
+            ClientBody::Http2(stream) | ClientBody::Http3(stream) | ClientBody::Adapted(stream) => {
+                stream.poll_frame(cx).map_err(ClientBodyError::Stream)
+            }
         }
     }
 
@@ -242,7 +248,9 @@ impl Body for ClientBody {
         match self {
             ClientBody::Empty => true,
             ClientBody::Http1(incoming) => incoming.is_end_stream(),
-            ClientBody::Http2(stream) => stream.source.received.borrow().is_end_stream(),
+            ClientBody::Http2(stream) | ClientBody::Http3(stream) | ClientBody::Adapted(stream) => {
+                stream.source.received.borrow().is_end_stream()
+            }
         }
     }
 
@@ -250,7 +258,9 @@ impl Body for ClientBody {
         match self {
             ClientBody::Empty => SizeHint::with_exact(0),
             ClientBody::Http1(incoming) => incoming.size_hint(),
-            ClientBody::Http2(stream) => stream.source.received.borrow().size_hint(),
+            ClientBody::Http2(stream) | ClientBody::Http3(stream) | ClientBody::Adapted(stream) => {
+                stream.source.received.borrow().size_hint()
+            }
         }
     }
 }

@@ -135,7 +135,7 @@ fn body_of(
     let go_ahead = reply.map(|reply| GoAhead::new(move || reply.go_ahead()));
     let stream = receiving.stream_id().as_u32();
     let are_malformed = Box::new(move || findings.take_trailers(stream));
-    ClientBody::from(StreamBody::new(
+    ClientBody::Http2(StreamBody::new(
         receiving,
         &head.headers,
         go_ahead,

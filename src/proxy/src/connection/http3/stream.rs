@@ -338,5 +338,5 @@ fn client_body(stream: &Rc<Downstream>, headers: &HeaderMap, body: Frames) -> Cl
             stream.wake();
         })
     });
-    ClientBody::from(StreamBody::of_frames(body, go_ahead))
+    ClientBody::Http3(StreamBody::of_frames(body, go_ahead))
 }

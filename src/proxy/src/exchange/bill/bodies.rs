@@ -11,7 +11,7 @@ use flate2::write::GzDecoder;
 use http::HeaderMap;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use hyper::body::{Body, Frame, SizeHint};
-use raftgate_upstream::{ClientBody, StreamBody};
+use raftgate_upstream::ClientBody;
 
 use crate::exchange::Incoming;
 use crate::exchange::respond::body::Transform;
@@ -40,7 +40,7 @@ pub(super) fn read_prompt(request: &mut Incoming, asks: bool) -> Rc<RefCell<Prom
             asks,
             padding: length.map_or(0, |_| ADDED_BYTES),
         };
-        request.body = StreamBody::of_frames(body, None).into();
+        request.body = ClientBody::adapted(body);
     }
     prompt
 }
