@@ -27,7 +27,7 @@ mod buffer;
 mod cached;
 mod decide;
 mod draw;
-pub(crate) mod examine;
+mod examine;
 pub(super) mod exchange_record;
 mod failover;
 mod find_rule;

@@ -42,7 +42,6 @@ use tokio::task::JoinSet;
 
 use self::connections::Connections;
 use super::exchange::admit::min_revision::RevisionWaiters;
-use super::exchange::examine::BodyBudget;
 use super::exchange::exchange_record::counters::Counters;
 use super::exchange::policies::login::{members, renewals::Renewals};
 use super::exchange::prepare::mirror::Mirrors;
@@ -83,7 +82,6 @@ pub(super) struct Setup {
     pub(super) cache: Arc<SharedStore>,
     pub(super) shapes: Arc<raftgate_table::impact::Shapes>,
     pub(super) waiting: Arc<waiting::Shares>,
-    pub(super) body_budget: Arc<BodyBudget>,
     pub(super) flow_count: Arc<NodeCount>,
     pub(super) draining: watch::Receiver<bool>,
     pub(super) commands: mpsc::UnboundedReceiver<Command>,
@@ -173,7 +171,6 @@ pub(super) struct Worker {
     pub(super) revision_waiters: RevisionWaiters,
     pub(super) uses: uses::Uses,
     waiting: waiting::Waiting,
-    pub(crate) body_budget: Arc<BodyBudget>,
     pub(crate) udp: datagram::Ports,
     pub(super) mirrors: Mirrors,
     pub(super) scripts: Runner,
@@ -273,7 +270,6 @@ impl Worker {
             budgets: Arc::clone(&setup.budgets),
             revision_waiters: RevisionWaiters::new(live),
             uses: uses::Uses::default(),
-            body_budget: Arc::clone(&setup.body_budget),
             udp: datagram::Ports::new(Arc::clone(&setup.flow_count)),
             waiting: waiting::Waiting::new(Arc::clone(&setup.waiting)),
             mirrors: Mirrors::default(),

@@ -109,7 +109,6 @@ impl Proxy {
         let cache = Arc::default();
         let renewals = Arc::default();
         let waiting = Arc::default();
-        let body_budget = Arc::default();
         let budgets = Arc::new(Budgets::new(options.settings.clone()));
         let mut udp = UdpPorts::new(workers.len(), options.quic_key_file);
         listeners
@@ -138,7 +137,6 @@ impl Proxy {
                 logouts: options.logouts.clone(),
                 shapes: Arc::clone(&options.shapes),
                 waiting: Arc::clone(&waiting),
-                body_budget: Arc::clone(&body_budget),
                 flow_count: Arc::clone(&flow_count),
                 budgets: Arc::clone(&budgets),
                 draining: draining.subscribe(),

@@ -2,6 +2,9 @@
 //!
 //! A client can take at most as much as it leaves free. One client therefore gets half of a budget, a
 //! second one half of the rest, and something always remains for the next.
+//!
+//! The bodies that rules match are read before any guard has run. They have a budget of their own, with
+//! fixed shares, so that strangers cannot take the memory for retries and buffers.
 
 use std::collections::HashMap;
 use std::io;
@@ -10,12 +13,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use raftgate_base::memory;
 use raftgate_config::Settings;
 use raftgate_model::spec::client_network;
 use thiserror::Error;
 
 /// The size up to which a body is short. Longer ones get only half of the memory.
 pub(super) const SHORT_BYTES_MAX: u64 = 64 * 1024;
+
+/// The size of the budget for matching if there is enough memory, and the divisor of the memory limit otherwise.
+const MATCHING_BYTES: u64 = 256 * 1024 * 1024;
+const MATCHING_DIVISOR: u64 = 8;
+/// The number of shares in that budget. An address can use one, and the last one is reserved for short bodies.
+const MATCHING_SHARES: u64 = 4;
 
 /// The reason why a body cannot be kept.
 #[derive(Debug, Error)]
@@ -59,16 +69,20 @@ impl Shortage {
 pub(super) enum Medium {
     Memory,
     Disk,
+    /// The memory for the bodies that rules match.
+    Matching,
 }
 
 /// The used bytes of each medium.
-type Usage = [AtomicU64; 2];
+type Usage = [AtomicU64; 3];
 
 /// The budgets that all workers of a node share.
 #[derive(Debug)]
 pub struct Budgets {
     pub(super) settings: Settings,
     used: Usage,
+    /// The size of one share of the budget for matching.
+    pub(super) matching_share: u64,
     /// The bytes that are being written, which the disk's free space may not show yet.
     pub(super) writing: AtomicU64,
     clients: Mutex<HashMap<IpAddr, Weak<Usage>>>,
@@ -80,6 +94,7 @@ impl Budgets {
         Budgets {
             settings,
             used: Usage::default(),
+            matching_share: memory::at_most(MATCHING_BYTES, MATCHING_DIVISOR) / MATCHING_SHARES,
             writing: AtomicU64::default(),
             clients: Mutex::default(),
         }
@@ -87,9 +102,13 @@ impl Budgets {
 
     /// Returns the used bytes of memory and of the disk.
     pub fn used(&self) -> [u64; 2] {
-        self.used
-            .each_ref()
-            .map(|bytes| bytes.load(Ordering::Relaxed))
+        [Medium::Memory, Medium::Disk]
+            .map(|medium| self.used[medium as usize].load(Ordering::Relaxed))
+    }
+
+    /// Returns the size of the longest body that rules can match.
+    pub fn matched_bytes_max(&self) -> u64 {
+        self.matching_share / 2
     }
 }
 
@@ -140,6 +159,10 @@ impl Account {
             }
             Medium::Memory => (config.buffer_memory(), Shortage::Memory),
             Medium::Disk => (config.buffer_disk(), Shortage::Disk),
+            Medium::Matching => {
+                let shares = MATCHING_SHARES - u64::from(own > SHORT_BYTES_MAX);
+                (self.budgets.matching_share * shares, Shortage::Memory)
+            }
         };
         let with = |usage: &Usage| {
             usage[medium as usize]
@@ -149,8 +172,12 @@ impl Account {
         let free = budget
             .checked_sub(with(&self.budgets.used))
             .ok_or(shortage)?;
+        let share = match medium {
+            Medium::Memory | Medium::Disk => free,
+            Medium::Matching => self.budgets.matching_share,
+        };
         match &self.client {
-            Some(usage) if with(usage) > free => Err(Shortage::Share),
+            Some(usage) if with(usage) > share => Err(Shortage::Share),
             _ => Ok(()),
         }
     }

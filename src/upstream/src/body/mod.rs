@@ -27,7 +27,7 @@ use self::budget::{Account, Budgets, Shortage};
 use self::client_body::{ClientBody, ClientBodyError};
 use self::expect_continue::ContinueTimeout;
 use self::replay::{Keep, Replay};
-use self::store::Piece;
+use self::store::{Piece, Store};
 use crate::wire::Trailers;
 
 /// The progress of a request body.
@@ -283,8 +283,8 @@ impl RequestBody {
     pub fn keep(self, keep: Keep, bytes_max: Option<usize>, budgets: &Arc<Budgets>) -> RequestBody {
         match self {
             RequestBody::Stream(stream) => {
-                let account = Account::of_node(budgets);
-                RequestBody::Replay(Box::new(Replay::new(stream, keep, bytes_max, account)))
+                let kept = Store::of(Account::of_node(budgets));
+                RequestBody::Replay(Box::new(Replay::new(stream, keep, bytes_max, kept)))
             }
             other => other,
         }
@@ -292,9 +292,19 @@ impl RequestBody {
 
     /// Prepares a body that no one has read for [`poll_buffer`](RequestBody::poll_buffer).
     pub fn with_buffer(self, account: Account) -> RequestBody {
+        self.with_store(Store::of(account))
+    }
+
+    /// Prepares a body that no one has read for [`poll_buffer_until`](RequestBody::poll_buffer_until) and
+    /// [`inspect`](RequestBody::inspect). It can then be read once.
+    pub fn for_matching(self, account: Account) -> RequestBody {
+        self.with_store(Store::for_matching(account))
+    }
+
+    fn with_store(self, store: Store) -> RequestBody {
         match self {
             RequestBody::Stream(stream) => {
-                RequestBody::Replay(Box::new(Replay::buffering(stream, account)))
+                RequestBody::Replay(Box::new(Replay::buffering(stream, store)))
             }
             other => other,
         }
@@ -307,9 +317,31 @@ impl RequestBody {
     ///
     /// Fails if the client's body does.
     pub fn poll_buffer(&self, cx: &mut Context<'_>) -> Poll<Result<Option<Shortage>, BodyError>> {
+        self.poll_buffer_until(cx, |_, _| false)
+    }
+
+    /// Works like [`RequestBody::poll_buffer`], but stops if `is_enough` returns true after a piece. Its
+    /// arguments are the bytes that are kept for matching, and the minimum length of the whole body.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the client's body does.
+    pub fn poll_buffer_until(
+        &self,
+        cx: &mut Context<'_>,
+        is_enough: impl FnMut(&[u8], u64) -> bool,
+    ) -> Poll<Result<Option<Shortage>, BodyError>> {
         match self {
-            RequestBody::Replay(replay) => replay.poll_buffer(cx),
+            RequestBody::Replay(replay) => replay.poll_buffer(cx, is_enough),
             _ => Poll::Ready(Ok(None)),
+        }
+    }
+
+    /// Calls `read` with the bytes that are kept [for matching](RequestBody::for_matching).
+    pub fn inspect<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
+        match self {
+            RequestBody::Replay(replay) => replay.inspect(read),
+            _ => read(&[]),
         }
     }
 

@@ -44,6 +44,8 @@ struct ReplayState {
     is_too_long: bool,
     /// True if more bytes were received than are buffered.
     is_cut: bool,
+    /// True if the length stays unknown after the body has arrived, because the client has declared none.
+    hides_length: bool,
 }
 
 /// The body of one attempt. Each attempt tracks its own progress.
@@ -63,7 +65,7 @@ impl Replay {
         stream: Box<Stream>,
         keep: Keep,
         bytes_max: Option<usize>,
-        account: Account,
+        kept: Store,
     ) -> Replay {
         let bytes_max = match (bytes_max, keep) {
             (Some(bytes), _) => bytes as u64,
@@ -71,25 +73,32 @@ impl Replay {
             (None, Keep::Long | Keep::Beginning) => LONG_BYTES_MAX,
         };
         let is_too_long = keep != Keep::Beginning && stream.size_hint().lower() > bytes_max;
+        let hides_length = kept.is_for_matching && stream.size_hint().exact().is_none();
         let source = ReplayState {
             stream,
-            kept: Store::of(account),
+            kept,
             bytes_max,
             unkept: None,
             trailers: None,
             is_too_long,
             is_cut: false,
+            hides_length,
         };
         Replay::of(Rc::new(RefCell::new(source)))
     }
 
-    pub(super) fn buffering(stream: Box<Stream>, account: Account) -> Replay {
-        Replay::new(stream, Keep::Beginning, Some(0), account)
+    pub(super) fn buffering(stream: Box<Stream>, kept: Store) -> Replay {
+        Replay::new(stream, Keep::Beginning, Some(0), kept)
+    }
+
+    pub(super) fn inspect<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
+        read(self.source.borrow().kept.contiguous())
     }
 
     pub(super) fn poll_buffer(
         &self,
         cx: &mut Context<'_>,
+        mut is_enough: impl FnMut(&[u8], u64) -> bool,
     ) -> Poll<Result<Option<Shortage>, BodyError>> {
         let source = &mut *self.source.borrow_mut();
         loop {
@@ -99,7 +108,15 @@ impl Replay {
                 source.stream.allowed = None;
                 return Poll::Ready(Ok(Some(shortage)));
             }
-            source.unkept = None;
+            if source.unkept.take().is_some() {
+                let length_min = source
+                    .kept
+                    .length()
+                    .saturating_add(source.stream.size_hint().lower());
+                if is_enough(source.kept.contiguous(), length_min) {
+                    return Poll::Ready(Ok(None));
+                }
+            }
             if source.stream.state() == BodyState::Complete {
                 return Poll::Ready(Ok(None));
             }
@@ -184,11 +201,23 @@ impl Replay {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let is_last_try = self.has_response && Rc::strong_count(&self.source) == 1;
         let mut source = self.source.borrow_mut();
+        if source.kept.is_for_matching {
+            source.kept.seal_tail();
+        }
         let kept = ready!(source.kept.poll_read(&mut self.sent, cx)).map_err(|error| {
             tracing::error!(%error, "cannot read a buffered body; check the disk of `buffers.dir`");
             self.progress.set(BodyState::Lagged);
             BodyError::Lagged
         })?;
+        if source.kept.is_for_matching {
+            // Such a body has one reader, and counts for the budget only until that begins.
+            source.kept.discard(&self.sent);
+            // A stream that has failed during the match would look complete if it were read again.
+            if kept.is_none() && source.stream.state() == BodyState::Broken {
+                self.progress.set(BodyState::Broken);
+                return Poll::Ready(Some(Err(BodyError::CutOff)));
+            }
+        }
         if let Some(rest) = kept.or_else(|| source.take_unkept()) {
             self.progress.count(rest.len());
             // The connection's idle timeout follows the client's stream.
@@ -245,7 +274,7 @@ impl Replay {
         };
         let mut hint = SizeHint::new();
         hint.set_lower(coming.lower() + left);
-        if let Some(upper) = coming.upper() {
+        if let Some(upper) = coming.upper().filter(|_| !source.hides_length) {
             hint.set_upper(upper + left);
         }
         hint

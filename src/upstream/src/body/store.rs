@@ -1,5 +1,5 @@
-//! The one store for the bodies that the gateway keeps: for retries, fallbacks, waits, mirrors, scripts
-//! and a service's `buffering`.
+//! The one store for the bodies that the gateway keeps: for body matches, retries, fallbacks, waits,
+//! mirrors, scripts and a service's `buffering`.
 //!
 //! A store is a queue of parts. Readers have their own [`Cursor`], so they share one copy. If a body
 //! passes through several stores, those share its pieces too. A store that [spills](Store::poll_keep) moves
@@ -106,6 +106,8 @@ pub struct Store {
     discarded: u64,
     pub(super) account: Account,
     disk: Option<Box<OnDisk>>,
+    /// Whether all bytes stay in `tail`, and count for the budget for matching.
+    pub(super) is_for_matching: bool,
 }
 
 impl Store {
@@ -119,7 +121,20 @@ impl Store {
             discarded: 0,
             account,
             disk: None,
+            is_for_matching: false,
         }
+    }
+
+    /// Creates a store for a body that rules match. It keeps all bytes in memory and in one piece.
+    pub(super) fn for_matching(account: Account) -> Store {
+        let mut store = Store::of(account);
+        store.is_for_matching = true;
+        store
+    }
+
+    /// Returns the bytes of a store [for matching](Store::for_matching) that has not been read yet.
+    pub(super) fn contiguous(&self) -> &[u8] {
+        self.tail.as_ref().map_or(&[], |(bytes, _)| bytes)
     }
 
     /// Frees all bytes, and starts again at offset 0.
@@ -145,14 +160,21 @@ impl Store {
     pub(super) fn keep(&mut self, data: &mut Bytes) -> Result<(), Shortage> {
         let bytes = data.len() as u64;
         let own = self.in_memory() + bytes;
-        let shared = LAST_PIECE.with_borrow(Weak::upgrade);
+        let shared = LAST_PIECE
+            .with_borrow(Weak::upgrade)
+            .filter(|_| !self.is_for_matching);
         if let Some(piece) = shared.filter(|piece| std::ptr::eq(&*piece.bytes, &**data)) {
             self.push(piece);
-        } else if data.len() < PIECE_BYTES_MIN {
+        } else if self.is_for_matching || data.len() < PIECE_BYTES_MIN {
             let (small, lease) = match &mut self.tail {
                 Some(tail) => tail,
                 None => {
-                    let lease = self.account.lease(Medium::Memory);
+                    let medium = if self.is_for_matching {
+                        Medium::Matching
+                    } else {
+                        Medium::Memory
+                    };
+                    let lease = self.account.lease(medium);
                     self.tail.insert((Vec::new(), lease))
                 }
             };
@@ -191,7 +213,8 @@ impl Store {
         }
     }
 
-    fn seal_tail(&mut self) {
+    /// Turns the tail into a part, which readers get without a copy.
+    pub(super) fn seal_tail(&mut self) {
         if let Some((small, lease)) = self.tail.take().filter(|(small, _)| !small.is_empty()) {
             self.parts.push_back(Part {
                 start: self.length - small.len() as u64,
@@ -215,7 +238,8 @@ impl Store {
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), Shortage>> {
         loop {
-            if self.in_memory() == 0 || self.in_memory() + data.len() as u64 <= SHORT_BYTES_MAX {
+            let is_short = self.in_memory() + data.len() as u64 <= SHORT_BYTES_MAX;
+            if is_short || self.in_memory() == 0 || self.is_for_matching {
                 return Poll::Ready(self.keep(data));
             }
             if self.disk.as_ref().is_none_or(|disk| disk.writing.is_none()) {

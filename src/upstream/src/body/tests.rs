@@ -5,11 +5,16 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use http_body::{Body as _, Frame};
+use http_body_util::{BodyExt as _, StreamBody};
 use raftgate_config::{BufferConfig, NodeConfig, Settings};
 use raftgate_testing::wait::until;
 
+use super::RequestBody;
 use super::budget::{Account, Budgets, Shortage};
+use super::client_body::ClientBody;
 use super::store::{Cursor, Store};
+use crate::wire::Trailers;
 
 const KIB: usize = 1024;
 
@@ -166,4 +171,67 @@ async fn a_full_or_missing_disk_leaves_the_kept_bytes_readable() {
             (64 * KIB, 0)
         );
     }
+}
+
+/// Returns budgets in which an address has `share` bytes for matching.
+fn matching_budgets(share: usize) -> Arc<Budgets> {
+    let mut budgets = Budgets::new(Settings::default());
+    budgets.matching_share = share as u64;
+    Arc::new(budgets)
+}
+
+#[test]
+fn an_address_has_a_share_for_matching_and_short_bodies_have_a_reserve() {
+    let share = 1024 * KIB;
+    let budgets = matching_budgets(share);
+    let kept = |client: u8, bytes| {
+        let mut store =
+            Store::for_matching(Account::of_client(&budgets, [10, 0, 0, client].into()));
+        store.keep(&mut vec![0; bytes].into()).ok().map(|()| store)
+    };
+    let first = kept(1, share).unwrap();
+    assert!(kept(1, 1).is_none());
+    let others = [kept(2, share).unwrap(), kept(3, share).unwrap()];
+    assert!(kept(4, 64 * KIB + 1).is_none());
+    assert!(kept(4, 64 * KIB).is_some());
+    assert_eq!(budgets.used(), [0, 0]);
+    drop((first, others));
+    assert!(
+        [1, 2, 3]
+            .map(|client| kept(client, share))
+            .iter()
+            .all(Option::is_some)
+    );
+}
+
+#[tokio::test]
+async fn a_matched_body_stays_as_it_was_sent_and_returns_its_share_when_it_is_read() {
+    let budgets = matching_budgets(4);
+    let matched = async |pieces: &[Option<&'static str>]| {
+        let frames = Vec::from_iter(pieces.iter().map(|piece| {
+            let frame = piece.map(|text| Frame::data(Bytes::from(text)));
+            frame.ok_or(h2::Error::from(h2::Reason::CANCEL))
+        }));
+        let sent = ClientBody::adapted(StreamBody::new(futures_util::stream::iter(frames)));
+        let account = Account::of_client(&budgets, [10, 0, 0, 1].into());
+        let body = RequestBody::new(sent, || Trailers::OfHead, None).for_matching(account);
+        let read = poll_fn(|cx| body.poll_buffer(cx)).await;
+        (body, read.ok().map(|shortage| shortage.is_none()))
+    };
+
+    let (mut whole, has_room) = matched(&[Some("ab"), Some("cd")]).await;
+    assert_eq!((has_room, whole.size_hint().exact()), (Some(true), None));
+    assert_eq!(whole.inspect(<[u8]>::to_vec), b"abcd");
+    assert_eq!(matched(&[Some("a")]).await.1, Some(false));
+    let frame = whole.frame().await.unwrap().unwrap();
+    assert_eq!(frame.into_data().unwrap(), "abcd");
+    assert_eq!(matched(&[Some("abcd")]).await.1, Some(true));
+
+    let (long, has_room) = matched(&[Some("abc"), Some("de"), Some("f")]).await;
+    assert_eq!(has_room, Some(false));
+    assert_eq!(long.collect().await.unwrap().to_bytes(), "abcdef");
+
+    let (broken, has_room) = matched(&[Some("ab"), None]).await;
+    assert_eq!(has_room, None);
+    assert!(broken.collect().await.is_err());
 }
