@@ -8,7 +8,6 @@ use std::time::Instant;
 
 use http::{Method, StatusCode};
 use raftgate_base::time;
-use raftgate_model::limits::UDP_LEVEL;
 use raftgate_model::spec::Logged;
 use raftgate_model::spec::StreamMode;
 use raftgate_model::trial::{Response, Sender};
@@ -119,10 +118,6 @@ impl StreamRecord {
 
     /// Keeps the connection's shape, if the sampler draws it.
     pub(super) fn sample(&mut self, client: &Client<'_>, matched: Option<&Matched>) {
-        // Older members cannot read the shape of a flow.
-        if self.mode == StreamMode::Udp && self.worker.live.load().feature_level() < UDP_LEVEL {
-            return;
-        }
         let rule = matched.map(|matched| &*matched.rule);
         let draw = self.worker.recorders.sampler.draw(
             rule,

@@ -350,7 +350,7 @@ fn a_mirrored_request_counts_after_the_client_has_its_response() {
 fn a_session_keeps_an_endpoint_without_a_weight_in_use_until_it_is_marked() {
     let [old, new] = [OK; 2].map(Backend::responding);
     let mut gateway = Gateway::to(&old);
-    super::sessions::enable_sessions(&mut gateway, 17);
+    super::sessions::enable_sessions(&mut gateway);
     gateway.put_yaml(
         Route,
         "r",

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use itertools::Itertools as _;
 use raftgate_model::Kind::{Route, Service};
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::spec::SESSION_KEY;
 use raftgate_model::{Command, CommandBody, StatusChanges, Timestamp};
 use serde_json::{Value, json};
@@ -13,11 +14,11 @@ use super::balancing::numbered;
 use super::gateway::{Gateway, field, refusing, service};
 use crate::ListenerOptions;
 
-pub(super) fn enable_sessions(gateway: &mut Gateway, level: u32) {
+pub(super) fn enable_sessions(gateway: &mut Gateway) {
     let documents = vec![(SESSION_KEY.to_owned(), Some(Bytes::from_static(&[7; 16])))];
     let term = None;
     for body in [
-        CommandBody::RaiseFeatureLevel(level),
+        CommandBody::RaiseFeatureLevel(FEATURE_LEVEL_MAX),
         CommandBody::ChangeStatus(StatusChanges { term, documents }),
     ] {
         gateway.state.apply(&Command {
@@ -30,7 +31,7 @@ pub(super) fn enable_sessions(gateway: &mut Gateway, level: u32) {
 
 fn gateway(options: ListenerOptions, addresses: &[SocketAddr], rules: &Value) -> Gateway {
     let mut gateway = Gateway::start(options, &[]);
-    enable_sessions(&mut gateway, 17);
+    enable_sessions(&mut gateway);
     gateway.put(&[
         (Service, "s", service(addresses)),
         (Route, "r", json!({"rules": rules})),
@@ -211,31 +212,16 @@ pub(super) fn a_header_carries_a_session() {
 }
 
 #[test]
-pub(super) fn sessions_stay_if_other_rules_move_and_across_the_raise_of_the_level() {
+pub(super) fn sessions_stay_if_other_rules_move() {
     let [app, other] = ["/app", "/other"].map(|path| rule(path, &json!({})));
     let mut gateway = gateway(ListenerOptions::default(), &numbered(3), &json!([app]));
-    let old = [(); 6].map(|()| begin(&gateway, "/app"));
-    // The name that version 0.2.0 gives to the first rule of the route `r`.
-    assert!(old[0].1.starts_with("raftgate-42d22815="), "{}", old[0].1);
-    gateway.state.apply(&Command {
-        proposed_at: Timestamp(1),
-        actor: "test".into(),
-        body: CommandBody::RaiseFeatureLevel(19),
-    });
-    gateway.put(&[(Route, "r", json!({"rules": [app, other]}))]);
-    let renamed = old.map(|(backend, cookie)| {
-        let (same, new) = visit(&gateway, "/app", &cookie);
-        assert_eq!(same, backend);
-        (backend, new.unwrap())
-    });
-    assert!(
-        renamed[0].1.starts_with("raftgate-a8ce202a="),
-        "{}",
-        renamed[0].1
-    );
-    for rules in [json!([other, app]), json!([app])] {
+    let sessions = [(); 6].map(|()| begin(&gateway, "/app"));
+    // Clients keep their cookies across upgrades, so this name must never change.
+    let (_, first) = &sessions[0];
+    assert!(first.starts_with("raftgate-a8ce202a="), "{first}");
+    for rules in [json!([app, other]), json!([other, app]), json!([app])] {
         gateway.put(&[(Route, "r", json!({"rules": rules}))]);
-        for (backend, cookie) in renamed.iter().rev() {
+        for (backend, cookie) in sessions.iter().rev() {
             assert_eq!(visit(&gateway, "/app", cookie), (backend.clone(), None));
         }
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Frame, SizeHint};
 
-use super::budget::{Account, Medium, SHORT_BYTES_MAX, Shortage};
+use super::budget::{Account, Medium, Shortage};
 use super::store::{Cursor, Store};
 use super::{BodyError, BodyProgress, BodyState, Stream};
 
@@ -19,8 +19,6 @@ const LONG_BYTES_MAX: u64 = 1024 * 1024;
 /// and the body is sent only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
-    /// Up to 64 KiB.
-    Short,
     /// Up to 1 MiB.
     Long,
     /// Up to 1 MiB, even if the body is known to be longer. This suits backends that report
@@ -67,11 +65,7 @@ impl Replay {
         bytes_max: Option<usize>,
         kept: Store,
     ) -> Replay {
-        let bytes_max = match (bytes_max, keep) {
-            (Some(bytes), _) => bytes as u64,
-            (None, Keep::Short) => SHORT_BYTES_MAX,
-            (None, Keep::Long | Keep::Beginning) => LONG_BYTES_MAX,
-        };
+        let bytes_max = bytes_max.map_or(LONG_BYTES_MAX, |bytes| bytes as u64);
         let is_too_long = keep != Keep::Beginning && stream.size_hint().lower() > bytes_max;
         let hides_length = kept.is_for_matching && stream.size_hint().exact().is_none();
         let source = ReplayState {

@@ -20,7 +20,6 @@ use http::{HeaderMap, HeaderValue};
 use raftgate_base::time;
 use raftgate_model::client_info::X_FORWARDED_PROTO;
 use raftgate_model::header_value;
-use raftgate_model::limits::{FAILOVER_LEVEL, SHARES_LEVEL};
 use raftgate_model::spec::{SESSION_KEY, SessionCarrier, SessionPersistence};
 use raftgate_model::{Name, Timestamp};
 use raftgate_table::Matched;
@@ -44,8 +43,6 @@ pub(crate) struct Session<'a> {
     pin: Option<Pin>,
     /// Whether a fallback serves this request, although the session's endpoint is still usable.
     is_away: bool,
-    /// Whether all nodes can read a token that wraps the backend's value.
-    may_wrap: bool,
     /// The backend's value in the request.
     inner: Option<Vec<u8>>,
     /// The hash of the endpoint that responded.
@@ -61,8 +58,6 @@ struct Pin {
     backend: usize,
     endpoint: Rc<Endpoint>,
     issued_at: u64,
-    /// Whether the token came under another name than the one that this node issues.
-    is_renamed: bool,
 }
 
 impl<'a> Session<'a> {
@@ -75,22 +70,14 @@ impl<'a> Session<'a> {
     ) -> Option<Box<Session<'a>>> {
         let key = matched.snapshot.status().get(SESSION_KEY)?;
         let hasher = SipHasher24::new_with_key(key.first_chunk()?);
-        let named = |name| Signer {
+        let rule = &matched.rule;
+        let by_match = settings.name_by_match(&rule.route, &rule.rule, rule.rule_index);
+        let signer = Signer {
             hasher,
             settings,
-            name,
+            name: by_match.map_or(Cow::Borrowed(settings.name()), Cow::Owned),
         };
-        // Both names are accepted at every level, because nodes do not raise it at the same instant.
-        let rule = &matched.rule;
-        let mut signer = named(Cow::Borrowed(settings.name()));
-        let by_match = settings.name_by_match(&rule.route, &rule.rule, rule.rule_index);
-        let mut other = by_match.map(|name| named(Cow::Owned(name)));
-        if let Some(other) = &mut other
-            && matched.snapshot.feature_level() >= SHARES_LEVEL
-        {
-            std::mem::swap(&mut signer, other);
-        }
-        let pin = |signer: &Signer<'_>, token: &[u8], is_renamed| {
+        let pin = |token: &[u8]| {
             let token = signer.open(split(token).0)?;
             let backends = matched.rule.rule.backend_refs.iter().enumerate();
             let table = &matched.snapshot;
@@ -116,25 +103,19 @@ impl<'a> Session<'a> {
                 service: name.clone(),
                 endpoint: upstreams.pinned(service, certificate, token.endpoint)?,
                 issued_at: token.issued_at,
-                is_renamed,
             })
         };
-        let of_cookie = |signer: &Signer<'_>, is_renamed| {
-            let mut tokens = cookie_values(headers, &signer.name).take(COOKIES_MAX);
-            tokens.find_map(|token| pin(signer, token, is_renamed))
-        };
         let pin = match &settings.carrier {
-            SessionCarrier::Cookie { .. } => {
-                of_cookie(&signer, false).or_else(|| of_cookie(other.as_ref()?, true))
+            SessionCarrier::Cookie { .. } => cookie_values(headers, &signer.name)
+                .take(COOKIES_MAX)
+                .find_map(pin),
+            SessionCarrier::Header(name) => {
+                headers.get(name).and_then(|value| pin(value.as_bytes()))
             }
-            SessionCarrier::Header(name) => headers
-                .get(name)
-                .and_then(|it| pin(&signer, it.as_bytes(), false)),
         };
         Some(Box::new(Session {
             inner: None,
             is_away: false,
-            may_wrap: matched.snapshot.feature_level() >= FAILOVER_LEVEL,
             signer,
             is_https: (headers.get(X_FORWARDED_PROTO)).is_some_and(|scheme| scheme == "https"),
             pin,
@@ -233,10 +214,10 @@ impl<'a> Session<'a> {
         };
         match &self.signer.settings.carrier {
             SessionCarrier::Cookie { attributes, .. } => {
-                let mut is_set = kept.is_some_and(|pin| !pin.is_renamed);
+                let mut is_set = kept.is_some();
                 for (_, line) in headers
                     .iter_mut()
-                    .filter(|(header, _)| self.may_wrap && *header == SET_COOKIE)
+                    .filter(|(header, _)| *header == SET_COOKIE)
                 {
                     // The backend's attributes follow its value, and stay.
                     if let Some(Ok(new)) =
@@ -255,9 +236,7 @@ impl<'a> Session<'a> {
             }
             SessionCarrier::Header(name) => {
                 let own = headers.get(name).map(HeaderValue::as_bytes);
-                if let Ok(value) = header_value(wrapped(
-                    own.or(self.inner.as_deref()).filter(|_| self.may_wrap),
-                )) {
+                if let Ok(value) = header_value(wrapped(own.or(self.inner.as_deref()))) {
                     headers.insert(name, value);
                 }
             }

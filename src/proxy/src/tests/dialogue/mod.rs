@@ -14,7 +14,7 @@
 //! purge ROUTE YAML          Purges the responses that the selector covers.
 //! trust                     Makes the client a trusted proxy for the whole case.
 //! cleartext                 Skips the case over HTTP/3, because it needs HTTP/1.1 without TLS.
-//! sessions LEVEL            Creates the secret of sessions, at this feature level.
+//! sessions                  Creates the secret of sessions, and raises the feature level.
 //! token NAME CLAIMS         Keeps a JWT that is signed with `{32 bytes}`.
 //! team YAML                 Creates a team's account with this scope.
 //! pass SECONDS              Lets time pass.
@@ -274,7 +274,7 @@ impl Case<'_> {
             }
             "trust" | "cleartext" => {}
             "pass" => pass(first.parse::<u64>().unwrap() * 1000),
-            "sessions" => enable_sessions(&mut self.gateway, first.parse().unwrap()),
+            "sessions" => enable_sessions(&mut self.gateway),
             "token" => {
                 self.kept.insert(first.to_owned(), token(rest));
             }

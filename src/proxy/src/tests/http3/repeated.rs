@@ -193,7 +193,7 @@ over_http3! {
         rules_share_sessions_only_if_they_name_the_same_cookie
         the_cookie_has_its_attributes
         a_header_carries_a_session
-        sessions_stay_if_other_rules_move_and_across_the_raise_of_the_level
+        sessions_stay_if_other_rules_move
         a_hit_of_the_cache_starts_a_session_whose_cookie_is_ignored
     }
     blame {

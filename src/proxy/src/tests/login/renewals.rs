@@ -1,8 +1,6 @@
 //! Tests the renewal of sessions, and the token for the backend.
 
-use raftgate_model::CommandBody;
 use raftgate_model::Kind::{Route, Service};
-use raftgate_model::limits::EXPIRY_LEVEL;
 
 use super::site::{BROWSER, Site, cookies, form, jar, opaque};
 use crate::tests::clock::{pass, pass_until, passing};
@@ -359,14 +357,12 @@ fn a_spent_token_is_not_sent_again_if_the_browser_or_the_provider_is_late() {
 }
 
 #[test]
-fn tokens_stay_readable_when_the_feature_level_is_raised() {
-    let mut site = Site::at_level(FORWARDING, EXPIRY_LEVEL - 1);
+fn tokens_are_compressed() {
+    let mut site = Site::start(FORWARDING);
     site.tokens = format!("{{refresh_token: {}}}", "r".repeat(2000));
-    let plain = site.session("{}");
-    site.gateway
-        .apply(CommandBody::RaiseFeatureLevel(EXPIRY_LEVEL));
-    assert!(site.session("{}").len() < 1000 && plain.len() > 2000);
-    check(&site.forwarded(&plain), "authorization: Bearer access");
+    let cookies = site.session("{}");
+    assert!(cookies.len() < 1000, "{}", cookies.len());
+    check(&site.forwarded(&cookies), "authorization: Bearer access");
 }
 
 #[test]

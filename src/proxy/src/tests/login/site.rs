@@ -49,10 +49,6 @@ pub(super) struct Attempt {
 impl Site {
     /// Starts a site whose policy `staff` has these further `oidc` settings. `/open` is public.
     pub(super) fn start(settings: &str) -> Site {
-        Site::at_level(settings, FEATURE_LEVEL_MAX)
-    }
-
-    pub(super) fn at_level(settings: &str, level: u32) -> Site {
         let responses = Arc::new(Mutex::new(BTreeMap::<String, (u16, String)>::new()));
         let shared = Arc::clone(&responses);
         let provider = Backend::with(move |_, request, stream| {
@@ -87,7 +83,8 @@ impl Site {
             provider,
             responses,
         };
-        site.gateway.apply(CommandBody::RaiseFeatureLevel(level));
+        site.gateway
+            .apply(CommandBody::RaiseFeatureLevel(FEATURE_LEVEL_MAX));
         site.set_response("/user", 200, r#"{"sub": "ada"}"#);
         site.gateway.set_login_key("the first key");
         site.configure("staff", settings, "{}");
