@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use http::header::{ACCEPT, CACHE_CONTROL, COOKIE, REFERER, SET_COOKIE};
+use http::header::{ACCEPT, CACHE_CONTROL, REFERER, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Uri};
 use raftgate_base::time;
 use raftgate_model::header_value;
@@ -17,6 +17,7 @@ use raftgate_table::{AcceptedRoutes, CompiledRule, Matched, RequestView, Snapsho
 use super::Exchange;
 use super::policies::login::renewal::OF_CDNS;
 use super::prepare::session::Session;
+use crate::message::cookies;
 
 /// The rule of a request, or the table that has none for it.
 type Found = Result<Matched, Arc<Snapshot>>;
@@ -34,18 +35,16 @@ struct Ticket {
 
 impl Ticket {
     fn of_cookie(headers: &HeaderMap, trial: TrialId) -> Option<Ticket> {
-        let cookies = headers
-            .get_all(COOKIE)
-            .iter()
-            .flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
-        cookies.flat_map(str::from_utf8).find_map(|cookie| {
-            let (id, value) = cookie.trim().strip_prefix(COOKIE_PREFIX)?.split_once('=')?;
-            let (number, share) = value.split_once('.').filter(|_| id.parse() == Ok(trial))?;
-            Some(Ticket {
-                number: number.parse().ok()?,
-                share: share.parse().ok()?,
+        cookies::all(headers)
+            .flat_map(str::from_utf8)
+            .find_map(|cookie| {
+                let (id, value) = cookie.trim().strip_prefix(COOKIE_PREFIX)?.split_once('=')?;
+                let (number, share) = value.split_once('.').filter(|_| id.parse() == Ok(trial))?;
+                Some(Ticket {
+                    number: number.parse().ok()?,
+                    share: share.parse().ok()?,
+                })
             })
-        })
     }
 
     fn cookie(self, trial: TrialId) -> Option<HeaderValue> {

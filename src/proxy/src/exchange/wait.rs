@@ -26,7 +26,7 @@ use super::prepare::backend::Backend;
 use super::{Exchange, Incoming};
 use crate::connection::Downstream;
 use crate::message::error::ProxyError;
-use crate::message::grpc;
+use crate::message::{cookies, grpc};
 use crate::worker::Worker;
 use crate::worker::waiting::{NotReleased, Waiter};
 use futures_util::future::LocalBoxFuture;
@@ -252,12 +252,7 @@ fn apply_login_cookie(set_cookie: &HeaderValue, headers: &mut HeaderMap) -> Opti
         .filter(|_| pair.starts_with(LOGIN_COOKIE_PREFIX))?;
     let is_other =
         |cookie: &&[u8]| cookie.split(|byte| *byte == b'=').next() != Some(name.as_bytes());
-    let sent = headers
-        .get_all(COOKIE)
-        .iter()
-        .flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
-    let mut cookies = Vec::from_iter(sent.map(<[u8]>::trim_ascii).filter(is_other));
-    cookies.extend((!value.is_empty()).then_some(pair.as_bytes()));
-    let joined = HeaderValue::from_bytes(&cookies.join(&b"; "[..])).ok()?;
+    let renewed = (!value.is_empty()).then_some(pair.as_bytes());
+    let joined = cookies::line(cookies::all(headers).filter(is_other).chain(renewed))?;
     headers.insert(COOKIE, joined).map(drop)
 }

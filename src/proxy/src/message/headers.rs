@@ -1,7 +1,7 @@
 //! Removes, checks and adds the headers of forwarded messages.
 
 use http::header::{
-    CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, MAX_FORWARDS, TE, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_LENGTH, EXPECT, MAX_FORWARDS, TE, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version, request};
 use raftgate_model::client_info;
@@ -161,23 +161,6 @@ pub(crate) fn write_length_plainly(headers: &mut HeaderMap) {
             .and_then(|length| length.parse::<u64>().ok())
     {
         headers.insert(CONTENT_LENGTH, HeaderValue::from(plain));
-    }
-}
-
-/// Joins the `Cookie` headers that HTTP/2 clients may send separately (RFC 9113 §8.2.3).
-pub(crate) fn join_cookies(headers: &mut HeaderMap, present: HeaderSet) {
-    if !present.has(HeaderSet::COOKIE) {
-        return;
-    }
-    let pieces: Vec<&[u8]> = headers
-        .get_all(COOKIE)
-        .iter()
-        .map(HeaderValue::as_bytes)
-        .collect();
-    if pieces.len() > 1 {
-        let whole = HeaderValue::from_bytes(&pieces.join(&b"; "[..]))
-            .expect("valid values joined by a semicolon are a valid value");
-        headers.insert(COOKIE, whole);
     }
 }
 

@@ -30,7 +30,7 @@ use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
 use crate::message::protocol::Protocol;
 use crate::message::upgrade::Upgrade;
-use crate::message::{filter, grpc, headers};
+use crate::message::{cookies, filter, grpc, headers};
 
 /// A request that is ready to be forwarded.
 pub(super) struct Prepared {
@@ -232,7 +232,7 @@ fn remove_for_gateway(head: &mut request::Parts, present: HeaderSet) {
     if present.has(HeaderSet::EXPECT) {
         head.headers.remove(EXPECT);
     }
-    headers::join_cookies(&mut head.headers, present);
+    cookies::join(&mut head.headers, present);
     if present.has(HeaderSet::CONTENT_LENGTH) {
         headers::write_length_plainly(&mut head.headers);
     }

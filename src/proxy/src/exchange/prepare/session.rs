@@ -30,6 +30,7 @@ use siphasher::sip::SipHasher24;
 
 use super::backend::Backend;
 use crate::connection::Downstream;
+use crate::message::cookies;
 
 /// The number of cookies with the session's name that are tried. Several paths can each have one.
 const COOKIES_MAX: usize = 4;
@@ -289,16 +290,13 @@ impl Signer<'_> {
             .map(split)
             .find(|(token, inner)| !token.is_empty() && inner.is_some());
         let inner = wrapped?.1?;
-        let cookies = headers
-            .get_all(COOKIE)
-            .iter()
-            .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        let restored = cookies.filter_map(|cookie| match cookie_value(cookie, &self.name) {
-            Some(value) => Some([self.name.as_bytes(), b"=", &split(value).1?].concat()),
-            None => Some(cookie.trim_ascii().to_vec()),
-        });
-        let line = Vec::from_iter(restored).join(&b"; "[..]);
-        headers.insert(COOKIE, header_value(line).ok()?);
+        let restored =
+            cookies::all(headers).filter_map(|cookie| match cookie_value(cookie, &self.name) {
+                Some(value) => Some([self.name.as_bytes(), b"=", &split(value).1?].concat()),
+                None => Some(cookie.to_vec()),
+            });
+        let line = cookies::line(restored)?;
+        headers.insert(COOKIE, line);
         Some(inner)
     }
 
