@@ -9,7 +9,7 @@ use raftgate_base::time;
 use raftgate_model::Timestamp;
 use raftgate_model::spec::{self, Filter, HeaderModifier, HeaderTemplate, TemplatePart, Variable};
 use raftgate_table::Matched;
-use raftgate_table::policy::{client_address, cookie_values, parameter_value};
+use raftgate_table::policy::{client_address, cookie_values};
 use serde_json::Value;
 
 use crate::connection::Downstream;
@@ -61,8 +61,7 @@ impl<'a> Variables<'a> {
             Variable::Header(name) => self.header(name)?,
             Variable::Cookie(name) => Cow::Borrowed(cookie_values(&head.headers, name).next()?),
             Variable::Query(name) => {
-                let mut parameters = head.uri.query()?.split('&');
-                percent_decode_str(parameters.find_map(|it| parameter_value(it, name))?).into()
+                percent_decode_str(query::value(head.uri.query()?, name)?).into()
             }
             Variable::Capture(name) => {
                 percent_decode_str(self.matched.captures().get(name)?).into()
@@ -147,9 +146,7 @@ impl<'a> Variables<'a> {
                     TemplatePart::Text(text) => bytes.extend_from_slice(text.as_bytes()),
                     // The backend must read a `+` in the copy as it would in the original.
                     TemplatePart::Variable(Variable::Query(name)) => {
-                        bytes.extend(query::decoded(
-                            old.split('&').find_map(|it| parameter_value(it, name))?,
-                        ));
+                        bytes.extend(query::decoded(query::value(old, name)?));
                     }
                     TemplatePart::Variable(variable) => {
                         bytes.extend_from_slice(&self.get(variable)?)

@@ -27,6 +27,7 @@ use super::{
 };
 use crate::exchange::respond::{Content, Reply};
 use crate::message::error::ProxyError;
+use crate::message::query;
 use crate::worker::Worker;
 
 /// The start of a logout's `state`, which no login's has. The rest is the encoded path to return to.
@@ -68,8 +69,7 @@ fn to_provider(url: String) -> Result<Reply, ProxyError> {
     };
     let quoted = |text: &str| text.replace('&', "&amp;").replace('"', "&quot;");
     let inputs = String::from_iter(
-        query
-            .split('&')
+        query::parameters(query)
             .filter_map(|pair| pair.split_once('='))
             .map(|(name, value)| {
                 format!(

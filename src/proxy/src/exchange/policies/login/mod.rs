@@ -28,7 +28,7 @@ use raftgate_model::{Name, Timestamp};
 use raftgate_observe::LogThrottle;
 use raftgate_table::policy::{
     Checks, LOGIN_COOKIE_PREFIX, Session, SessionError, SessionTokens, Sessions, User,
-    cookie_values, login_cookie, login_cookies, parameter_value, unverified_claims,
+    cookie_values, login_cookie, login_cookies, unverified_claims,
 };
 use raftgate_table::{Live, Snapshot};
 use raftgate_upstream::{ClientBody, CodeFlow, LoginError, OpenIdClient, Tokens};
@@ -38,6 +38,7 @@ use crate::connection::Downstream;
 use crate::exchange::admit::Admitted;
 use crate::exchange::respond::Reply;
 use crate::message::error::ProxyError;
+use crate::message::query;
 use crate::worker::Worker;
 
 const LOGOUT_PATH: &str = "/.raftgate/logout";
@@ -407,7 +408,7 @@ fn parameter(head: &request::Parts, name: &str) -> Option<String> {
 }
 
 fn form_value(form: &str, name: &str) -> Option<String> {
-    let value = form.split('&').find_map(|it| parameter_value(it, name))?;
+    let value = query::value(form, name)?;
     Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
 }
 
