@@ -9,15 +9,13 @@ use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::{HeaderMap, Request, Response, Version};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::{http1, http2};
-use hyper_util::rt::TokioIo;
 use raftgate_base::pb::health::{self, ServingStatus};
 use raftgate_model::spec::{ActiveCheck, CheckRequest, HeaderValue, ServiceOptions, socket_path};
-use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::endpoint::Endpoint;
+use crate::hyper_client;
 use std::sync::Arc;
 
 /// The maximum size of the response to a gRPC check.
@@ -210,30 +208,9 @@ async fn send(
 ) -> Result<(Response<Incoming>, AbortOnDropHandle<()>), String> {
     let opened = endpoint.open_stream().await;
     endpoint.counted(&opened);
-    let stream = TokioIo::new(opened.map_err(|failure| describe(&failure))?);
-    let to_text = |error: hyper::Error| describe(&error);
-    // Connection errors can be ignored, because they also surface as response errors.
-    if endpoint.speaks_http2() {
-        let (mut sender, connection) = http2::handshake(LocalExecutor, stream)
-            .await
-            .map_err(to_text)?;
-        let driver = AbortOnDropHandle::new(spawn_local(async move { drop(connection.await) }));
-        Ok((sender.send_request(request).await.map_err(to_text)?, driver))
-    } else {
-        let (mut sender, connection) = http1::handshake(stream).await.map_err(to_text)?;
-        let driver = AbortOnDropHandle::new(spawn_local(async move { drop(connection.await) }));
-        Ok((sender.send_request(request).await.map_err(to_text)?, driver))
-    }
-}
-
-/// Spawns the tasks of an HTTP/2 connection on the monitor's thread.
-#[derive(Debug, Clone, Copy)]
-struct LocalExecutor;
-
-impl<F: Future<Output: 'static> + 'static> hyper::rt::Executor<F> for LocalExecutor {
-    fn execute(&self, future: F) {
-        spawn_local(future);
-    }
+    let stream = opened.map_err(|failure| describe(&failure))?;
+    let sent = hyper_client::send_once(stream, endpoint.speaks_http2(), request).await;
+    sent.map_err(|error| describe(&error))
 }
 
 /// Checks that a gRPC health response reports `SERVING`.

@@ -6,13 +6,12 @@ use bytes::Bytes;
 use http::header::{HOST, USER_AGENT};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
 use raftgate_model::header_value;
 use raftgate_model::spec::ServerAddress;
 use tokio::time::timeout;
 
 use super::connector::Connector;
+use crate::hyper_client::{self, Sender};
 use crate::tls::ServerProtocol;
 
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -29,7 +28,7 @@ pub struct HttpClient<'a> {
     response_bytes_max: usize,
     /// Selects the statuses that are not errors.
     is_accepted: fn(StatusCode) -> bool,
-    connection: Option<SendRequest<Full<Bytes>>>,
+    connection: Option<Sender>,
 }
 
 /// The reason why a request got no usable response.
@@ -143,10 +142,10 @@ fn detail(body: &[u8]) -> String {
 
 async fn exchange(
     connector: &Connector,
-    connection: Option<SendRequest<Full<Bytes>>>,
+    connection: Option<Sender>,
     request: Request<Full<Bytes>>,
     response_bytes_max: usize,
-) -> Result<(Response<Bytes>, SendRequest<Full<Bytes>>), String> {
+) -> Result<(Response<Bytes>, Sender), String> {
     let server = connector.server().clone();
     let describe = |error: hyper::Error| format!("{server}: {error}");
     let mut connection = match connection.filter(|connection| !connection.is_closed()) {
@@ -156,9 +155,7 @@ async fn exchange(
                 .connect(0, ServerProtocol::Http1)
                 .await
                 .map_err(|error| error.to_string())?;
-            let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(describe)?;
-            tokio::spawn(connection);
-            sender
+            hyper_client::open(stream).await.map_err(describe)?
         }
     };
     connection.ready().await.map_err(describe)?;
