@@ -183,7 +183,7 @@ pub(super) fn choose_endpoint(
     worker.follow(service, table);
     worker
         .upstreams
-        .endpoint_for(service, certificate, key, tried)
+        .endpoint(service, certificate, key, tried)
         .map_err(|reason| {
             Ending::NoBackend(match reason {
                 NoEndpoint::None => "the service has no endpoints".to_owned(),

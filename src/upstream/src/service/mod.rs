@@ -86,23 +86,13 @@ impl Upstreams {
     ///
     /// Excluded endpoints are skipped if there is an alternative, and endpoints that were already
     /// tried come last. Connections present `certificate`, which must come from the same snapshot
-    /// as `service`.
+    /// as `service`. `key` is the hash of the request's key, for consistent hashing.
     ///
     /// # Errors
     ///
     /// Fails if no endpoint has a nonzero weight, or if all such endpoints are failing their health
     /// checks.
     pub fn endpoint(
-        &self,
-        service: &Arc<Service>,
-        certificate: Option<&Arc<Certificate>>,
-        tried: &[Rc<Endpoint>],
-    ) -> Result<Rc<Endpoint>, NoEndpoint> {
-        self.endpoint_for(service, certificate, None, tried)
-    }
-
-    /// Like [`Upstreams::endpoint`], but with the hash of the request's key for consistent hashing.
-    pub fn endpoint_for(
         &self,
         service: &Arc<Service>,
         certificate: Option<&Arc<Certificate>>,
@@ -196,13 +186,6 @@ impl Upstreams {
         self.failures.add(request, time::now());
     }
 
-    /// Records a failure that counts against `endpoint`. After too many failures, the endpoint is
-    /// ejected if the service has other usable endpoints.
-    #[cold]
-    pub fn note_error(&self, service: &Service, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {
-        self.count_error(service, endpoint, reason, false);
-    }
-
     /// Returns true if a service has a fallback that is not known to be down.
     pub fn has_usable_fallback(&self, table: &Snapshot, service: &Service) -> bool {
         let services = self.services.borrow();
@@ -231,8 +214,10 @@ impl Upstreams {
         })
     }
 
-    /// Works like [`Upstreams::note_error`]. If the service `has_fallback`, all its endpoints can be ejected.
-    pub fn count_error(
+    /// Records a failure that counts against `endpoint`. After too many failures, the endpoint is
+    /// ejected if the service has other usable endpoints or `has_fallback`.
+    #[cold]
+    pub fn note_error(
         &self,
         service: &Service,
         endpoint: &Rc<Endpoint>,

@@ -168,7 +168,7 @@ fn shares_under_load(all: &Upstreams, service: &Arc<Service>, concurrency: usize
         if open.len() == concurrency {
             open.pop_front();
         }
-        let chosen = all.endpoint(service, None, &[]).unwrap();
+        let chosen = all.endpoint(service, None, None, &[]).unwrap();
         let port: usize = chosen
             .id()
             .address

@@ -302,9 +302,7 @@ fn choose_endpoint(
     };
     let endpoint = match pinned.filter(is_unmarked) {
         Some(pinned) => pinned,
-        None => {
-            upstreams.endpoint_for(service, backend.certificate.as_ref(), backend.key, tried)?
-        }
+        None => upstreams.endpoint(service, backend.certificate.as_ref(), backend.key, tried)?,
     };
     if backend.options.is_some()
         && endpoint.is_ejected()

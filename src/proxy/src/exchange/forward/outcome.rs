@@ -176,7 +176,7 @@ impl<'a> PassiveCheck<'a> {
     pub(crate) fn note_error(self, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {
         if !self.is_shielded {
             self.upstreams
-                .count_error(self.service, endpoint, reason, self.has_fallback());
+                .note_error(self.service, endpoint, reason, self.has_fallback());
         }
     }
 

@@ -158,7 +158,7 @@ impl ServiceCall<'_> {
                 );
                 tried.clear();
             }
-            let Ok(endpoint) = upstreams.endpoint(&version, certificate, &tried) else {
+            let Ok(endpoint) = upstreams.endpoint(&version, certificate, None, &tried) else {
                 unserved = Some(CallError::NoEndpoint);
                 continue;
             };

@@ -164,7 +164,7 @@ fn begin(
         .map_err(|_| "no_certificate")?;
     let endpoint = worker
         .upstreams
-        .endpoint(service, certificate, &[])
+        .endpoint(service, certificate, None, &[])
         .map_err(|_| "no_endpoint")?;
     let (body, watch) = body.tap(&worker.budgets).ok_or("failed")?;
     let mut request = Request::new(body);

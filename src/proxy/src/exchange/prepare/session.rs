@@ -163,7 +163,7 @@ impl<'a> Session<'a> {
         let upstreams = &connection.worker().upstreams;
         let choose = || {
             upstreams
-                .endpoint_for(
+                .endpoint(
                     &backend.service,
                     backend.certificate.as_ref(),
                     backend.key,

@@ -184,7 +184,9 @@ impl Flow {
                     return Ending::Limited;
                 }
                 endpoint.count_attempt(true);
-                worker.upstreams.note_error(&service, &endpoint, &failure);
+                worker
+                    .upstreams
+                    .note_error(&service, &endpoint, &failure, false);
                 Ending::ConnectFailed(failure.to_string())
             })?;
         if loops::is_listener(worker, peer) {
@@ -297,7 +299,7 @@ impl Flow {
                     open.endpoint.note_closed_port(open.peer);
                     port.worker
                         .upstreams
-                        .note_error(&open.service, &open.endpoint, cause);
+                        .note_error(&open.service, &open.endpoint, cause, false);
                 }
                 if let Some(record) = &mut open.record {
                     record.ending = ending;
