@@ -10,8 +10,7 @@ use raftgate_api as api;
 use raftgate_checks as checks;
 use raftgate_model::access::{
     AccessChange, AccessEvent, AccessEventKind, AccessRefusal, Account, AccountSpec, Credential,
-    LIFETIME_DEFAULT, ScopeLimits, Token, account_name, deserialize, is_token_id, parse_lifetime,
-    parse_sha256,
+    LIFETIME_DEFAULT, Token, account_name, deserialize, is_token_id, parse_lifetime, parse_sha256,
 };
 use raftgate_model::spec::FieldError;
 use raftgate_model::{Command, CommandBody, Name, Outcome, Revision, State, Timestamp};

@@ -248,7 +248,11 @@ pub(super) fn automatic(
 
 /// Returns the reason why the fallback cannot step in, or its result if it has.
 pub(super) fn fallback_note(table: &Snapshot, wanted: &Wanted) -> Option<String> {
-    let name = table.acme_issuer(&wanted.issuer_name)?.fallback.as_ref()?;
+    let name = table
+        .acme_issuer(&wanted.issuer_name)?
+        .spec
+        .fallback
+        .as_ref()?;
     let text = match table.fallback_source(wanted)? {
         Err(reason) => reason,
         Ok((_, id)) => {

@@ -19,6 +19,7 @@ use http::StatusCode;
 use http::request::Parts;
 use raftgate_api::Readiness;
 use raftgate_api::openapi::Right;
+use raftgate_model::Timestamp;
 use raftgate_model::{Kind, Name, Revision};
 use raftgate_raft::ClusterStatus;
 use raftgate_raft::Node;

@@ -216,10 +216,8 @@ impl<'a> View<'a> {
             None if attached.is_missing() => "missing",
             None => "off",
         };
-        let (sections, settings): (Vec<_>, Vec<_>) = policy
-            .iter()
-            .flat_map(|it| sections(self.table, &it.name, &it.spec))
-            .unzip();
+        let (sections, settings): (Vec<_>, Vec<_>) =
+            policy.iter().flat_map(|it| sections(&it.spec)).unzip();
         api::PathPolicy {
             name: if is_known { name } else { HIDDEN }.to_owned(),
             from: from.to_owned(),

@@ -42,7 +42,6 @@ use tokio::task::JoinSet;
 
 use self::connections::Connections;
 use super::exchange::admit::min_revision::RevisionWaiters;
-use super::exchange::examine::BodyBudget;
 use super::exchange::exchange_record::counters::Counters;
 use super::exchange::policies::login::{members, renewals::Renewals};
 use super::exchange::prepare::mirror::Mirrors;
@@ -83,7 +82,6 @@ pub(super) struct Setup {
     pub(super) cache: Arc<SharedStore>,
     pub(super) shapes: Arc<raftgate_table::impact::Shapes>,
     pub(super) waiting: Arc<waiting::Shares>,
-    pub(super) body_budget: Arc<BodyBudget>,
     pub(super) flow_count: Arc<NodeCount>,
     pub(super) draining: watch::Receiver<bool>,
     pub(super) commands: mpsc::UnboundedReceiver<Command>,
@@ -173,13 +171,12 @@ pub(super) struct Worker {
     pub(super) revision_waiters: RevisionWaiters,
     pub(super) uses: uses::Uses,
     waiting: waiting::Waiting,
-    pub(crate) body_budget: Arc<BodyBudget>,
     pub(crate) udp: datagram::Ports,
     pub(super) mirrors: Mirrors,
     pub(super) scripts: Runner,
     pub(super) trials: trials::WorkerTrials,
     cache: CacheHandle,
-    budgets: Arc<Budgets>,
+    pub(super) budgets: Arc<Budgets>,
     /// The size of the bodies in memory for the scripts of each team or policy.
     script_bytes: RefCell<HashMap<Name, Rc<Cell<usize>>>>,
     /// The sequence for weighted choices, and the generator of all other random numbers.
@@ -264,12 +261,10 @@ impl Worker {
     fn new(setup: &Setup) -> Worker {
         let Setup { live, metrics, .. } = setup;
         let (clients, endpoints) = (Arc::clone(&setup.clients), Arc::clone(&setup.endpoints));
-        setup.budgets.enter();
         Worker {
             budgets: Arc::clone(&setup.budgets),
             revision_waiters: RevisionWaiters::new(live),
             uses: uses::Uses::default(),
-            body_budget: Arc::clone(&setup.body_budget),
             udp: datagram::Ports::new(Arc::clone(&setup.flow_count)),
             waiting: waiting::Waiting::new(Arc::clone(&setup.waiting)),
             mirrors: Mirrors::default(),

@@ -13,6 +13,7 @@ mod tests;
 use std::cell::Cell;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -22,11 +23,11 @@ use raftgate_base::time;
 use thiserror::Error;
 
 use self::body_copy::{BodyCopy, CopyWatch, Tap, tap};
-use self::budget::{Account, Shortage};
+use self::budget::{Account, Budgets, Shortage};
 use self::client_body::{ClientBody, ClientBodyError};
 use self::expect_continue::ContinueTimeout;
 use self::replay::{Keep, Replay};
-use self::store::Piece;
+use self::store::{Piece, Store};
 use crate::wire::Trailers;
 
 /// The progress of a request body.
@@ -278,16 +279,12 @@ impl RequestBody {
     }
 
     /// Starts buffering the beginning of the body, so that [`again`](RequestBody::again) can replay
-    /// it.
-    pub fn keep(self, keep: Keep) -> RequestBody {
-        self.keep_up_to(keep, None)
-    }
-
-    /// Works like [`RequestBody::keep`], with another limit if one is given.
-    pub fn keep_up_to(self, keep: Keep, bytes_max: Option<usize>) -> RequestBody {
+    /// it. `bytes_max` replaces the limit of `keep`.
+    pub fn keep(self, keep: Keep, bytes_max: Option<usize>, budgets: &Arc<Budgets>) -> RequestBody {
         match self {
             RequestBody::Stream(stream) => {
-                RequestBody::Replay(Box::new(Replay::new(stream, keep, bytes_max)))
+                let kept = Store::of(Account::of_node(budgets));
+                RequestBody::Replay(Box::new(Replay::new(stream, keep, bytes_max, kept)))
             }
             other => other,
         }
@@ -295,9 +292,19 @@ impl RequestBody {
 
     /// Prepares a body that no one has read for [`poll_buffer`](RequestBody::poll_buffer).
     pub fn with_buffer(self, account: Account) -> RequestBody {
+        self.with_store(Store::of(account))
+    }
+
+    /// Prepares a body that no one has read for [`poll_buffer_until`](RequestBody::poll_buffer_until) and
+    /// [`inspect`](RequestBody::inspect). It can then be read once.
+    pub fn for_matching(self, account: Account) -> RequestBody {
+        self.with_store(Store::for_matching(account))
+    }
+
+    fn with_store(self, store: Store) -> RequestBody {
         match self {
             RequestBody::Stream(stream) => {
-                RequestBody::Replay(Box::new(Replay::buffering(stream, account)))
+                RequestBody::Replay(Box::new(Replay::buffering(stream, store)))
             }
             other => other,
         }
@@ -310,9 +317,31 @@ impl RequestBody {
     ///
     /// Fails if the client's body does.
     pub fn poll_buffer(&self, cx: &mut Context<'_>) -> Poll<Result<Option<Shortage>, BodyError>> {
+        self.poll_buffer_until(cx, |_, _| false)
+    }
+
+    /// Works like [`RequestBody::poll_buffer`], but stops if `is_enough` returns true after a piece. Its
+    /// arguments are the bytes that are kept for matching, and the minimum length of the whole body.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the client's body does.
+    pub fn poll_buffer_until(
+        &self,
+        cx: &mut Context<'_>,
+        is_enough: impl FnMut(&[u8], u64) -> bool,
+    ) -> Poll<Result<Option<Shortage>, BodyError>> {
         match self {
-            RequestBody::Replay(replay) => replay.poll_buffer(cx),
+            RequestBody::Replay(replay) => replay.poll_buffer(cx, is_enough),
             _ => Poll::Ready(Ok(None)),
+        }
+    }
+
+    /// Calls `read` with the bytes that are kept [for matching](RequestBody::for_matching).
+    pub fn inspect<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
+        match self {
+            RequestBody::Replay(replay) => replay.inspect(read),
+            _ => read(&[]),
         }
     }
 
@@ -371,10 +400,10 @@ impl RequestBody {
     /// Returns a copy that is filled while this body is read, and a watch that reports if the copy
     /// lags. Returns `None` if this body is itself a copy, or a replay that is not fully buffered, because
     /// its beginning may already have been read.
-    pub fn tap(&mut self) -> Option<(RequestBody, CopyWatch)> {
+    pub fn tap(&mut self, budgets: &Arc<Budgets>) -> Option<(RequestBody, CopyWatch)> {
         match self {
             RequestBody::Empty => Some((RequestBody::Empty, CopyWatch::idle())),
-            RequestBody::Stream(stream) => Some(stream.tap()),
+            RequestBody::Stream(stream) => Some(stream.tap(budgets)),
             RequestBody::Replay(replay) if replay.is_buffered() => {
                 self.again().zip(Some(CopyWatch::idle()))
             }
@@ -394,8 +423,8 @@ impl RequestBody {
 }
 
 impl Stream {
-    fn tap(&mut self) -> (RequestBody, CopyWatch) {
-        let (tap, copy, watch) = tap(self.size_hint());
+    fn tap(&mut self, budgets: &Arc<Budgets>) -> (RequestBody, CopyWatch) {
+        let (tap, copy, watch) = tap(self.size_hint(), Account::of_node(budgets));
         self.taps.push(tap);
         (RequestBody::Copy(Box::new(copy)), watch)
     }

@@ -44,7 +44,11 @@ impl ExchangeRecord {
         let is_grpc = fields.is_grpc;
         let cache = fields.cache;
         let cost = fields.cost;
-        let waited = self.wait.as_ref().map(|wait| wait.seconds);
+        let waited = self
+            .failure
+            .setbacks
+            .as_ref()
+            .map(|setbacks| setbacks.wait_seconds);
         let mut entry = AccessEntry {
             cache: cache.result,
             cache_detail: cache.detail,

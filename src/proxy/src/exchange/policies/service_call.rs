@@ -154,7 +154,7 @@ impl ServiceCall<'_> {
                 version = self.connection.worker().version_for_retry(service, false);
                 tried.clear();
             }
-            let Ok(endpoint) = upstreams.endpoint(&version, certificate, &tried) else {
+            let Ok(endpoint) = upstreams.endpoint(&version, certificate, None, &tried) else {
                 unserved = Some(CallError::NoEndpoint);
                 continue;
             };

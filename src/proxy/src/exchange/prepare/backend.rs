@@ -1,6 +1,7 @@
 //! Chooses the backend for a request.
 
 use std::borrow::Cow;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use http::header::HOST;
@@ -19,6 +20,7 @@ use super::session::Session;
 use super::variables::Variables;
 use crate::connection::Downstream;
 use crate::exchange::Routed;
+use crate::exchange::wait::Restart;
 use crate::message::filter;
 use crate::message::sub_path::{SubPath, after_prefix, is_same_host};
 
@@ -44,6 +46,8 @@ pub(crate) struct Backend<'a> {
 
     /// Whether the endpoints of another service have failed to serve the request.
     pub(crate) has_failed_over: bool,
+    /// The means to start again after a wait, if the request has a copy.
+    pub(in crate::exchange) restart: Option<Rc<Restart>>,
     rare: Option<Box<Rare<'a>>>,
 }
 
@@ -80,6 +84,7 @@ impl DetachedBackend {
             session: None,
             key: self.key,
             sub_path: None,
+            restart: None,
             rare: None,
         }
     }
@@ -103,6 +108,7 @@ impl<'a> Backend<'a> {
             session: session.and_then(|session| session.at(target)),
             key: None,
             sub_path: None,
+            restart: None,
             policies: &decision.policies,
 
             has_failed_over: target.has_failed_over,

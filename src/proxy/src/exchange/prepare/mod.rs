@@ -30,7 +30,7 @@ use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
 use crate::message::protocol::Protocol;
 use crate::message::upgrade::Upgrade;
-use crate::message::{filter, grpc, headers};
+use crate::message::{cookies, filter, grpc, headers};
 
 /// A request that is ready to be forwarded.
 pub(super) struct Prepared {
@@ -113,8 +113,11 @@ pub(super) fn prepare(
             None => request_body(routed, backend, caller.as_deref(), &head, body),
         };
         // A request with an optional upgrade is still mirrored, without the upgrade.
-        let skips_mirrors =
-            backend.has_failed_over || record.wait.as_ref().is_some_and(|wait| wait.skips_mirrors);
+        let skips_mirrors = backend.has_failed_over
+            || backend
+                .restart
+                .as_ref()
+                .is_some_and(|restart| restart.skips_mirrors);
         if !upgrade.as_ref().is_some_and(Upgrade::is_needed) && !skips_mirrors {
             let before = |place| {
                 let (earlier, mut copy) = (filters.get(..place)?, untouched.clone()?);
@@ -229,7 +232,7 @@ fn remove_for_gateway(head: &mut request::Parts, present: HeaderSet) {
     if present.has(HeaderSet::EXPECT) {
         head.headers.remove(EXPECT);
     }
-    headers::join_cookies(&mut head.headers, present);
+    cookies::join(&mut head.headers, present);
     if present.has(HeaderSet::CONTENT_LENGTH) {
         headers::write_length_plainly(&mut head.headers);
     }
