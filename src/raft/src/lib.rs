@@ -71,7 +71,7 @@ pub use inspection::Inspector;
 pub use node::Node;
 pub use options::{NodeOptions, RaftSettings};
 pub use reports::{DISCOVERY_CONTROLLER, RegistryStatus};
-pub use status::{ClusterStatus, MemberLive, MemberStatus, Role};
+pub use status::{ClusterStatus, MemberLive, MemberStatus, Role, Silence};
 pub use upkeep::{Event, Host, RotationProgress, RotationStep};
 
 /// The prefix of the error that the admin API returns for a call intended for the peer address.

@@ -110,25 +110,28 @@ pub struct MemberLive {
     pub live: bool,
     /// The reason that the member is not live, or `None` if it is live.
     pub reason: Option<String>,
+    /// The member's silence, if that has ended the wait.
+    pub silence: Option<Silence>,
 }
 
-/// The [`MemberLive::reason`] of an ephemeral node that does not respond.
-pub(super) const SILENT_EPHEMERAL: &str = "no response, but the node is ephemeral";
-
-/// The start of the reason of every silent member. [`MemberLive`] is released, so it cannot gain a field.
-pub(super) const SILENT: &str = "no response";
+/// The kind of member that does not respond.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Silence {
+    /// A numbered member.
+    Numbered,
+    /// An ephemeral node, which no wait depends on.
+    Ephemeral,
+}
 
 impl MemberLive {
     /// Returns true if the wait has ended because the member does not respond.
     pub fn is_silent(&self) -> bool {
-        self.reason
-            .as_ref()
-            .is_some_and(|reason| reason.starts_with(SILENT))
+        self.silence.is_some()
     }
 
     /// Returns true if the member is live, or is a silent ephemeral node, which no wait depends on.
     pub fn is_settled(&self) -> bool {
-        self.live || self.reason.as_deref() == Some(SILENT_EPHEMERAL)
+        self.live || self.silence == Some(Silence::Ephemeral)
     }
 }
 

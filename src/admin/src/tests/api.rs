@@ -192,6 +192,7 @@ impl Cluster for FakeCluster {
                 revision: Some(if live { revision } else { Revision::ZERO }),
                 live,
                 reason,
+                silence: None,
             }
         };
         Box::pin(async move { vec![member(1, true), member(2, !late)] })

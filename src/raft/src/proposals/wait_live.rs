@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::node_core::Core;
 use crate::peers::call;
 use crate::shared::Shared;
-use crate::status::{MemberLive, SILENT, SILENT_EPHEMERAL};
+use crate::status::{MemberLive, Silence};
 
 /// How long a member may wait before responding to each request. The wait is short so that regular
 /// responses show that the member is alive.
@@ -77,6 +77,7 @@ async fn wait_for_self(core: &Core, awaited: Awaited, deadline: Instant) -> Memb
         revision: Some(revision),
         live,
         reason,
+        silence: None,
     }
 }
 
@@ -124,12 +125,18 @@ async fn wait_for_member(
         let now = Instant::now();
         let silent_at = responded_at + silence_max;
         let is_silent = now >= silent_at && !last_try;
-        let reason = if core.tiers.is_ephemeral(id) && (is_silent || failures >= FAILURES_MAX) {
-            Some(SILENT_EPHEMERAL.to_owned())
-        } else if is_silent {
-            Some(format!("{SILENT} for {} s", (now - responded_at).as_secs()))
+        let silence = if core.tiers.is_ephemeral(id) {
+            (is_silent || failures >= FAILURES_MAX).then_some(Silence::Ephemeral)
         } else {
-            (now >= deadline).then(|| "not published in time".to_owned())
+            is_silent.then_some(Silence::Numbered)
+        };
+        let reason = match silence {
+            Some(Silence::Ephemeral) => Some("no response, but the node is ephemeral".to_owned()),
+            Some(Silence::Numbered) => Some(format!(
+                "no response for {} s",
+                (now - responded_at).as_secs()
+            )),
+            None => (now >= deadline).then(|| "not published in time".to_owned()),
         };
         if reason.is_some() {
             return MemberLive {
@@ -137,6 +144,7 @@ async fn wait_for_member(
                 revision: published,
                 live: false,
                 reason,
+                silence,
             };
         }
         let (wait, timeout) = if last_try {
@@ -154,16 +162,7 @@ async fn wait_for_member(
                     revision: Some(revision),
                     live: true,
                     reason: None,
-                };
-            }
-            Some((revision, None, _)) if awaited.endpoints_version > 0 => {
-                let reason =
-                    Some("its version does not report which endpoints it serves".to_owned());
-                return MemberLive {
-                    id,
-                    revision: Some(revision),
-                    live: false,
-                    reason,
+                    silence: None,
                 };
             }
             Some((revision, ..)) => {
