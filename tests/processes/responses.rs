@@ -1,8 +1,6 @@
 //! Runs the command line against the responses of older and newer nodes.
 
-use axum::routing::get;
 use axum::{Json, Router};
-use http::{StatusCode, Uri};
 use serde_json::{Value, json};
 
 use crate::harness::{Backend, bare};
@@ -43,21 +41,6 @@ async fn json_and_yaml_output_keep_unknown_fields() {
         let yaml = printed(&format!("{command} -o yaml"), &response).await;
         assert!(yaml.contains("field: true"), "{command}: {yaml}");
     }
-}
-
-#[tokio::test]
-async fn get_all_skips_the_kinds_that_an_older_node_lacks() {
-    let unknown = |uri: Uri| async move {
-        let detail = format!("there is no {}", uri.path());
-        (StatusCode::NOT_FOUND, Json(json!({"detail": detail})))
-    };
-    let page = || get(Json(json!({"items": [{"name": "a"}]})));
-    let node = Router::new()
-        .route("/v1/routes", page())
-        .route("/v1/services", page());
-    let text = printed_by("get all -o json", node.fallback(unknown)).await;
-    let printed: Value = serde_json::from_str(&text).unwrap();
-    assert_eq!(printed["items"].as_array().unwrap().len(), 2);
 }
 
 #[tokio::test]

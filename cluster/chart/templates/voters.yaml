@@ -43,7 +43,6 @@ data:
   node.toml: |
     {{- nindent 4 $file }}
   {{- if .Values.discovery.enabled }}
-  {{- /* An empty list would need feature level 28 too. */}}
   {{- $spec := omit .Values.discovery "enabled" (empty .Values.discovery.ignoreFields | ternary "ignoreFields" "") }}
   {{- if .Values.gateway.enabled }}
   {{- $gateway := omit .Values.gateway "enabled" "className" "createClass" (empty .Values.gateway.loadBalancerClass | ternary "loadBalancerClass" "") }}
@@ -60,14 +59,12 @@ data:
   {{- $_ := set $own "defaultCertificate" . }}
   {{- end }}
   {{- $_ := set $spec "ingress" (merge $own (omit .Values.ingress "enabled" "className" "service" "defaultCertificate" "sslPassthrough" "keepGuardedPrefixes")) }}
-  {{- /* These fields need feature level 29, even with their defaults. */}}
   {{- range $field, $isSet := pick .Values.ingress "sslPassthrough" "keepGuardedPrefixes" }}
   {{- if not $isSet }}
   {{- $_ := set $spec.ingress $field false }}
   {{- end }}
   {{- end }}
   {{- end }}
-  {{- /* This field needs feature level 36, even with its default. */}}
   {{- range $name, $controller := .Values.http3 | default false | ternary (pick $spec "gateway" "ingress") dict }}
   {{- if $controller.proxyProtocol }}
   {{- fail (print "http3 cannot be combined with " $name ".proxyProtocol, which QUIC does not support") }}

@@ -219,7 +219,7 @@ fn admit(
     // A policy with `introspection` always has a secret.
     if let Some(policy) = protected.as_mut().filter(|_| key.kind == Kind::Policy) {
         let stored = sealer.stored_document(key);
-        introspection::add_default(policy, stored.as_ref(), sealer.state.feature_level());
+        introspection::add_default(policy, stored.as_ref(), sealer.state.is_upgraded());
     }
     let stored = protected.as_ref().unwrap_or(spec);
     let bytes = canonical(stored).map_err(|error| vec![error])?;

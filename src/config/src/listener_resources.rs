@@ -16,7 +16,8 @@ pub struct ListenerResources {
     /// The IP address that is bound.
     pub address: IpAddr,
     allowed_ports: Vec<RangeInclusive<u16>>,
-    /// The senders of PROXY headers for resources that list none. Unlike their field, it needs no feature level.
+    /// The senders of PROXY headers for resources that list none.
+    /// Unlike their field, it works during an upgrade.
     proxy_protocol_from: Option<Vec<IpNet>>,
 }
 

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use raftgate_base::{clock, sandbox};
 use raftgate_config::{BackupConfig, Settings};
 use raftgate_identity::secrets::exports;
-use raftgate_model::limits::{ACME_LEVEL, UPKEEP_LEVEL};
 use raftgate_model::upkeep::KeyExport;
 use raftgate_model::{Revision, Stored, Timestamp};
 use raftgate_raft::store::BackupShelf;
@@ -153,10 +152,7 @@ impl Backups {
         let at = clock::now();
         self.last_sent.send_replace(Some(at));
         let cluster = &self.cluster;
-        if cluster.is_ephemeral()
-            || !cluster.status().quorum
-            || cluster.state().feature_level() < ACME_LEVEL
-        {
+        if cluster.is_ephemeral() || !cluster.status().quorum {
             return;
         }
         if let Err(error) = self
@@ -244,9 +240,7 @@ impl Backups {
     fn unexported_key(&self) -> Option<String> {
         self.settings.get().local.backup.as_ref()?;
         let key = self.live.keyring().sealing_id()?;
-        (self.cluster.state().feature_level() >= UPKEEP_LEVEL
-            && !self.exported_keys().contains(&key))
-        .then_some(key)
+        (!self.exported_keys().contains(&key)).then_some(key)
     }
 
     /// Returns the notice that asks for the export of the key, unless it was dismissed.

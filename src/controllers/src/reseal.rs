@@ -14,7 +14,6 @@ use raftgate_identity::secrets::Keyring;
 use raftgate_identity::secrets::rotation::{
     Holder, ResealError, resealed, resealed_history, still_sealed_with, unreadable,
 };
-use raftgate_model::limits::LEVEL_OF_0_8;
 use raftgate_model::managed::{Control, ManagedBy};
 use raftgate_model::trial::Running;
 use raftgate_model::upkeep::{Compaction, Rewrite};
@@ -37,7 +36,7 @@ type Failure = Box<dyn Error + Send + Sync>;
 /// The next step in retiring the keys.
 enum Step {
     Resources(Transaction),
-    /// Another controller, a trial, an upload or the feature level delays the rest.
+    /// Another controller, a trial, an upload or an incomplete upgrade delays the rest.
     Wait,
     History(Vec<Rewrite>),
     Compact,
@@ -50,7 +49,7 @@ struct Position {
     revision: Revision,
     status_version: u64,
     staged_count: usize,
-    feature_level: u32,
+    is_upgraded: bool,
 }
 
 impl Position {
@@ -60,7 +59,7 @@ impl Position {
             revision: state.revision(),
             status_version: state.status().version(),
             staged_count: state.staged_operation_count(),
-            feature_level: state.feature_level(),
+            is_upgraded: state.is_upgraded(),
         }
     }
 }
@@ -153,9 +152,7 @@ impl Resealer {
             return Ok(Step::Resources(transaction));
         }
         let retired = BTreeSet::from_iter(self.keyring.key_ids().filter(|id| id != key));
-        if state.feature_level() < LEVEL_OF_0_8
-            || !still_sealed_with(state, &retired, key).is_empty()
-        {
+        if !state.is_upgraded() || !still_sealed_with(state, &retired, key).is_empty() {
             return Ok(Step::Wait);
         }
         let census = self.node.key_census();

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftgate_base::task::Task;
-use raftgate_model::limits::SHARES_LEVEL;
 use raftgate_model::{Name, Status, Timestamp, slow_start};
 use raftgate_raft::Node;
 use raftgate_raft::controller::{self, Controller, Leadership};
@@ -47,7 +46,6 @@ impl Controller for SlowStarts {
             let mut changes = finished(&status, &table, now);
             changes.extend(added(&before, &table, now));
             before = table.slowly_starting_services().cloned().collect();
-            changes.retain(|_| table.feature_level() >= SHARES_LEVEL);
             drop(table);
             for batch in changes.chunks(BATCH_MAX) {
                 if let Err(error) = leader.write_status(batch.to_vec(), WRITE_TIMEOUT).await {

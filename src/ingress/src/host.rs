@@ -282,9 +282,6 @@ impl<'a> Planner<'a, '_> {
             let guards: Option<Vec<&Policies>> = guards.into_iter().collect();
             let built = guards.filter(|_| location.problem.is_none()).map(|guards| {
                 let built = self.rules(location, server, &guards)?;
-                for rule in &built {
-                    self.check_level(Kind::Route, &json!({"rules": [rule]}))?;
-                }
                 built
                     .into_iter()
                     .map(valid_rule)

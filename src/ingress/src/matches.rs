@@ -109,7 +109,7 @@ impl Match {
     }
 
     /// Returns a text in lower case with which all paths of an expression start.
-    pub(crate) fn literal_start(&self) -> Option<String> {
+    fn literal_start(&self) -> Option<String> {
         let Match::Expression(text) = self else {
             return None;
         };

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raftgate_model::limits::{DOCUMENT_BYTES_MAX, NGINX_LEVEL};
+use raftgate_model::limits::DOCUMENT_BYTES_MAX;
 use raftgate_model::managed::{ManagedBy, resource_name, validated};
-use raftgate_model::schema::walk::feature_level;
 use raftgate_model::spec::{IngressSettings, canonical};
 use raftgate_model::{Kind, Name, ResourceKey};
 use serde_json::{Map, Value, json};
@@ -32,8 +31,6 @@ pub trait Cluster {
     fn has_pods(&self, namespace: &str, name: &str) -> bool;
     /// Returns true if no resource of another owner has the key.
     fn is_free(&self, key: &ResourceKey) -> bool;
-    /// Returns the feature level of raftgate's cluster.
-    fn feature_level(&self) -> u32;
     /// Returns the fields that policies add to the service for a port, by its name or number. They
     /// include `endpoints` for an external host.
     ///
@@ -134,24 +131,8 @@ impl<'a> Planner<'a, '_> {
         if !canonical(&spec).is_ok_and(|it| it.len() <= DOCUMENT_BYTES_MAX) {
             return Err(format!("{key} would exceed {DOCUMENT_BYTES_MAX} bytes"));
         }
-        self.check_level(kind, &spec)?;
         self.plan.resources.insert(key, spec);
         Ok(name)
-    }
-
-    /// Returns true if all members understand the fields of [`NGINX_LEVEL`].
-    pub(crate) fn has_nginx_level(&self) -> bool {
-        self.context.cluster.feature_level() >= NGINX_LEVEL
-    }
-
-    /// Checks that all members can read a spec, because they would refuse the whole write.
-    pub(crate) fn check_level(&self, kind: Kind, spec: &Value) -> Result<(), String> {
-        match self.has_nginx_level()
-            || feature_level(kind, spec.to_string().as_bytes()) < NGINX_LEVEL
-        {
-            true => Ok(()),
-            false => Err(needs_level()),
-        }
     }
 
     /// Returns the part of a name that stands for the host.
@@ -161,8 +142,4 @@ impl<'a> Planner<'a, '_> {
             host => format!("_{}", host.replace('*', "_any")),
         }
     }
-}
-
-pub(crate) fn needs_level() -> String {
-    format!("it needs `raftgate cluster raise-feature-level {NGINX_LEVEL}`")
 }

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use crate::annotations::{AuthTarget, Basic, External, unverified_tls};
 use crate::locations::{Location, Role};
 use crate::passwords::{Format, users};
-use crate::planner::{Planner, needs_level};
+use crate::planner::Planner;
 use crate::{Finding, Ingress, Known};
 
 /// The maximum number of passwords of one consumer.
@@ -73,14 +73,9 @@ impl<'a> Planner<'a, '_> {
             }
         };
         let mut passwords = Vec::new();
-        let mut problem = REHASH.to_owned();
         for (username, hash) in users(&entries, basic.is_map) {
-            let format = match Format::of(username, hash) {
-                Some(Format::Md5 | Format::Sha) if !self.has_nginx_level() => Err(needs_level()),
-                found => found.ok_or_else(|| REHASH.to_owned()),
-            };
-            match format {
-                Ok(format) => {
+            match Format::of(username, hash) {
+                Some(format) => {
                     passwords.push(json!({"username": username,
                         "password": {"hash": hash, "secretDigest": digest(hash)}}));
                     if format == Format::Md5 {
@@ -93,17 +88,16 @@ impl<'a> Planner<'a, '_> {
                         );
                     }
                 }
-                Err(fix) => {
+                None => {
                     self.note(
                         ingress,
-                        Finding::differs(format!("{username:?} cannot log in; {fix}")),
+                        Finding::differs(format!("{username:?} cannot log in; {REHASH}")),
                     );
-                    problem = fix;
                 }
             }
         }
         if passwords.is_empty() {
-            return Err(format!("the Secret {secret} has no usable hash; {problem}"));
+            return Err(format!("the Secret {secret} has no usable hash; {REHASH}"));
         }
         let owner = ManagedBy::new(self.context.discovery, "Secret", namespace, &basic.secret);
         let form = if basic.is_map { "map" } else { "file" };

@@ -1,12 +1,13 @@
 //! Builds the rules for the locations of one Ingress on one host.
 
 use percent_encoding::percent_decode_str;
+use raftgate_model::Name;
 use raftgate_model::acme::CHALLENGE_PATH;
 use raftgate_model::managed::FilterType;
-use raftgate_model::{Kind, Name};
 use regex_syntax::escape;
 use serde_json::{Value, json};
 
+use crate::Ingress;
 use crate::annotations::{
     HeaderEdit, Redirect, Side, Statics, expand, is_url, modifier, rewrite_redirect, substitute,
 };
@@ -16,7 +17,6 @@ use crate::object::Path;
 use crate::planner::Planner;
 use crate::policies::Policies;
 use crate::server::Server;
-use crate::{Finding, Ingress};
 
 /// The maximum number of matches in a rule.
 const MATCHES_MAX: usize = 64;
@@ -28,8 +28,9 @@ const CLIENT_HEADERS: [&str; 4] = [
     "ssl-client-issuer-dn",
 ];
 
-fn redirect(settings: &Value) -> Value {
-    FilterType::RequestRedirect.with(settings.clone())
+/// Returns the filter for a redirect.
+fn redirect(target: &Redirect) -> Value {
+    FilterType::RequestRedirect.with(json!({"url": target.url, "statusCode": target.status}))
 }
 
 impl<'a> Planner<'a, '_> {
@@ -53,19 +54,12 @@ impl<'a> Planner<'a, '_> {
         json!({"matches": [self.matching(location.condition.to_json(), None)]})
     }
 
-    /// Returns the filter for a redirect, in a form that all members can read.
-    fn redirect(&self, target: &Redirect) -> Value {
-        let older = target.older.as_ref().filter(|_| !self.has_nginx_level());
-        redirect(older.unwrap_or(&json!({"url": target.url, "statusCode": target.status})))
-    }
-
     pub(crate) fn redirect_to_host(&self, host: &str) -> Value {
         let target = Redirect {
             url: format!("{{scheme}}://{host}{{trimmedUri}}"),
             status: 308,
-            older: Some(json!({"hostname": host, "statusCode": 308})),
         };
-        json!({"filters": [self.redirect(&target)]})
+        json!({"filters": [redirect(&target)]})
     }
 
     /// Returns the rules that redirect HTTP. They must come first, to win against those of a canary.
@@ -80,33 +74,23 @@ impl<'a> Planner<'a, '_> {
         let is_http = json!({"name": "X-Forwarded-Proto", "value": "http"});
         let is_challenge = |it: &Path| it.path.starts_with(CHALLENGE_PATH.trim_end_matches('/'));
         // nginx sends its other redirects first.
-        let redirected = locations.iter().filter(|it| {
-            !is_challenge(it.path) && !self.is_omitted(it) && matches!(own_redirect(it), Ok(None))
-        });
+        let redirected = locations
+            .iter()
+            .filter(|it| !is_challenge(it.path) && matches!(own_redirect(it), Ok(None)));
         let matches = Vec::from_iter(
             redirected.map(|it| self.matching(it.condition.to_json(), Some(&is_http))),
         );
-        let older = json!({"scheme": "https", "statusCode": 308});
         let filter = match options.keeps_last_slash {
-            true => redirect(&older),
-            false => self.redirect(&Redirect {
+            true => FilterType::RequestRedirect.with(json!({"scheme": "https", "statusCode": 308})),
+            false => redirect(&Redirect {
                 url: "https://{hostname}{trimmedUri}".to_owned(),
                 status: 308,
-                older: Some(older),
             }),
         };
         matches
             .chunks(MATCHES_MAX)
             .map(|it| json!({"matches": it, "filters": [filter]}))
             .collect()
-    }
-
-    /// Returns true for a root without a backend or a guard, if older members cannot respond with 404.
-    fn is_omitted(&self, location: &Location<'a>) -> bool {
-        let is_empty = location.path.is_default
-            && location.path.backend.is_none()
-            && matches!(own_redirect(location), Ok(None));
-        is_empty && !location.ingress.options.may_guard() && !self.has_nginx_level()
     }
 
     /// Returns the rules of a location: those that select or avoid its canary, and the ordinary one.
@@ -127,10 +111,7 @@ impl<'a> Planner<'a, '_> {
         let inherited = server.edits.iter().filter(|it| !(adds && it.is_added));
         let of_response = modifier(Side::Response, inherited.chain(&options.edits), statics)?;
         if let Some(target) = own_redirect(location)? {
-            rule["filters"] = [self.redirect(&target)]
-                .into_iter()
-                .chain(of_response)
-                .collect();
+            rule["filters"] = [redirect(&target)].into_iter().chain(of_response).collect();
             return Ok(vec![rule]);
         }
         let is_challenge = location.path.is_challenge();
@@ -144,13 +125,10 @@ impl<'a> Planner<'a, '_> {
             Vec::from_iter(policies.map(|it| FilterType::Policy.with(json!({"name": it}))));
         if location.path.is_default && location.path.backend.is_none() {
             rule["filters"] = filters.into();
-            // Older members respond with 500 instead.
-            if self.has_nginx_level() {
-                rule["notFound"] = true.into();
-            }
-            return Ok(Vec::from_iter((!self.is_omitted(location)).then_some(rule)));
+            rule["notFound"] = true.into();
+            return Ok(vec![rule]);
         }
-        filters.extend(self.cors(location.ingress));
+        filters.extend(options.cors.clone());
         filters.extend(modifier(
             Side::Request,
             request_edits(location, server).iter().chain(&options.edits),
@@ -169,18 +147,6 @@ impl<'a> Planner<'a, '_> {
                 .or_insert_with(|| cookie_path(location).into());
         }
         self.with_backends(location, rule)
-    }
-
-    fn cors(&mut self, ingress: &'a Ingress) -> Option<Value> {
-        let filter = ingress.options.cors.as_ref()?;
-        let checked = self.check_level(Kind::Route, &json!({"rules": [{"filters": [filter]}]}));
-        let note = |problem| {
-            self.note(
-                ingress,
-                Finding::differs(format!("`enable-cors` is ignored: {problem}")),
-            )
-        };
-        checked.map_err(note).ok().map(|()| filter.clone())
     }
 
     /// Returns the canary of a location's backend, unless it has no pods.
@@ -235,11 +201,9 @@ pub(crate) fn own_redirect(location: &Location<'_>) -> Result<Option<Redirect>, 
                 let path = encoded(&location.path.path)
                     .replace('{', "%7B")
                     .replace('}', "%7D");
-                let older = json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": path}, "statusCode": 301});
                 Some(Redirect {
                     url: format!("{path}{{?query}}"),
                     status: 301,
-                    older: Some(older),
                 })
             }
             _ if location.path.is_challenge() => None,
@@ -278,7 +242,7 @@ fn request_edits(location: &Location<'_>, server: &Server<'_>) -> Vec<HeaderEdit
 }
 
 /// Returns the path for an affinity cookie. That of an expression has the elements before its first operator.
-pub(crate) fn cookie_path(location: &Location<'_>) -> String {
+fn cookie_path(location: &Location<'_>) -> String {
     let text = encoded(&location.path.path);
     let is_expression = matches!(location.condition, Match::Expression(_))
         && location.path.is_expression(location.ingress);

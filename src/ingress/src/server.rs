@@ -24,7 +24,7 @@ pub(crate) struct Server<'a> {
 }
 
 /// Returns the root to which `ssl-passthrough` applies. ingress-nginx reads it only from the oldest Ingress.
-pub(crate) fn passed_root<'l, 'a>(
+fn passed_root<'l, 'a>(
     ingresses: &[&Ingress],
     locations: &'l [Location<'a>],
 ) -> Option<&'l Location<'a>> {

@@ -128,11 +128,6 @@ mod tests {
     fn the_discovery_follows_its_file_except_for_a_pause() {
         let plan = |text, state: &State| transaction("k8s", Path::new("k8s.yaml"), text, state);
         let mut state = State::default();
-        assert!(
-            plan("{}", &state)
-                .unwrap_err()
-                .contains("raise-feature-level")
-        );
         commit(
             &mut state,
             CommandBody::RaiseFeatureLevel(FEATURE_LEVEL_MAX),

@@ -1,11 +1,9 @@
 //! Time that neither idleness nor one wrong clock can distort.
 //!
-//! The state's clock expires idempotency keys and uploads. From [`CLOCK_LEVEL`], it is a stopwatch that
+//! The state's clock expires idempotency keys and uploads. It is a stopwatch that
 //! only the leader's [`Tick`]s advance. It may run late, which keeps entries longer, but never early.
 //!
 //! Wall-clock times come from [`agreed_time`], on which a majority of the voters agrees.
-//!
-//! [`CLOCK_LEVEL`]: crate::limits::CLOCK_LEVEL
 
 use std::time::Duration;
 

@@ -7,12 +7,11 @@ use super::access::{ANONYMOUS, AccessChange, Credential};
 use super::endpoints::EndpointChanges;
 use super::history::Rewrite;
 use super::ids::{Revision, Timestamp};
-use super::limits::{ACCESS_LEVEL, ACME_LEVEL, LEVEL_OF_0_8, RESTORE_LEVEL, TRIAL_LEVEL};
+use super::limits::LEVEL_OF_0_8;
 use super::resource::{Name, ResourceKey};
 use super::spec;
 use super::staging::{Activation, Chunk, UploadId};
 use super::status::StatusChanges;
-use super::trial::TrialUpload;
 
 /// One entry of the log. `store` wraps it in a versioned envelope. A node stops if it reads an
 /// unknown command or envelope.
@@ -31,7 +30,7 @@ impl Command {
     pub fn credential(&self) -> &Credential {
         match &self.body {
             CommandBody::Attributed(attributed) => &attributed.credential,
-            // The author's node had not yet learned of the feature level.
+            // Old logs have clients' commands without an attribution.
             _ if self.actor == ANONYMOUS => &Credential::Anonymous,
             _ => &Credential::Node,
         }
@@ -59,7 +58,7 @@ pub struct Attributed {
 
 /// The action of a command.
 ///
-/// Variants added after the first version need a feature level ([`CommandBody::feature_level`]).
+/// A new variant needs a feature level ([`CommandBody::feature_level`]).
 /// Append new variants and never reorder them, because a variant's position is its number on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommandBody {
@@ -67,15 +66,15 @@ pub enum CommandBody {
     Transaction(Transaction),
     /// Raises the feature level to this number. A lower number has no effect.
     RaiseFeatureLevel(u32),
-    /// Stores one chunk of a large change until it is activated. Requires feature level 1.
+    /// Stores one chunk of a large change until it is activated.
     Stage(Chunk),
-    /// Applies a staged upload. Requires feature level 1.
+    /// Applies a staged upload.
     Activate(Activation),
-    /// Discards a staged upload, if it exists. Requires feature level 1.
+    /// Discards a staged upload, if it exists.
     Discard(UploadId),
-    /// Changes dynamic (registered or discovered) endpoints. Requires feature level 7.
+    /// Changes dynamic (registered or discovered) endpoints.
     ChangeEndpoints(EndpointChanges),
-    /// Changes an account or its tokens. Requires feature level 15.
+    /// Changes an account or its tokens.
     ChangeAccess {
         /// The account to change.
         account: Name,
@@ -84,9 +83,9 @@ pub enum CommandBody {
         /// The key under which the outcome is stored, so that a retry is not applied twice.
         idempotency: Option<IdempotencyKey>,
     },
-    /// Another action, with its author's credential and reason. Requires feature level 15.
+    /// Another action, with its author's credential and reason.
     Attributed(Box<Attributed>),
-    /// Changes status documents. Requires feature level 16.
+    /// Changes status documents.
     ChangeStatus(StatusChanges),
     /// Replaces specs in the history, so that their secrets need no retired key. Requires feature level 53.
     RewriteHistory(Vec<Rewrite>),
@@ -151,30 +150,20 @@ impl CommandBody {
         }
     }
 
-    /// Returns the feature level that the command requires. The level is checked only before
-    /// proposing, because a command in the log must always be applied.
+    /// Returns the feature level that the command requires, or 0 if the previous release has it. The
+    /// level is checked only before proposing, because a command in the log must always be applied.
     pub fn feature_level(&self) -> u32 {
         match self {
             CommandBody::Transaction(transaction) => level_of(&transaction.operations),
-            CommandBody::RaiseFeatureLevel(_) => 0,
-            CommandBody::Stage(chunk) if TrialUpload::of(chunk.upload).is_some() => {
-                level_of(&chunk.operations).max(TRIAL_LEVEL)
-            }
-            CommandBody::Stage(chunk) => level_of(&chunk.operations).max(1),
-            CommandBody::Activate(_) | CommandBody::Discard(_) => 1,
-            CommandBody::ChangeEndpoints(changes) => changes.feature_level(),
-            CommandBody::ChangeAccess { change, .. } => change.feature_level(),
-            CommandBody::ChangeStatus(changes) if crate::usage::Entry::is_in(changes) => {
-                crate::limits::QUOTA_LEVEL
-            }
-            CommandBody::ChangeStatus(changes) if crate::drain::Claim::read(changes).is_some() => {
-                crate::limits::DRAIN_LEVEL
-            }
-            CommandBody::ChangeStatus(_) => ACME_LEVEL,
+            CommandBody::Stage(chunk) => level_of(&chunk.operations),
             CommandBody::RewriteHistory(_) => LEVEL_OF_0_8,
-            CommandBody::Attributed(attributed) => {
-                attributed.body.feature_level().max(ACCESS_LEVEL)
-            }
+            CommandBody::Attributed(attributed) => attributed.body.feature_level(),
+            CommandBody::RaiseFeatureLevel(_)
+            | CommandBody::Activate(_)
+            | CommandBody::Discard(_)
+            | CommandBody::ChangeEndpoints(_)
+            | CommandBody::ChangeAccess { .. }
+            | CommandBody::ChangeStatus(_) => 0,
             #[cfg(feature = "next-format")]
             CommandBody::SetNote(_) => super::limits::FEATURE_LEVEL_MAX,
         }
@@ -241,8 +230,7 @@ pub enum Operation {
         /// The resource to delete.
         key: ResourceKey,
     },
-    /// Creates or replaces the resource and restores its original creation revision. Requires
-    /// feature level 3.
+    /// Creates or replaces the resource and restores its original creation revision.
     Restore {
         /// The resource to restore.
         key: ResourceKey,
@@ -274,11 +262,10 @@ impl Operation {
     /// Returns the feature level that the operation requires.
     fn feature_level(&self) -> u32 {
         match self {
-            Operation::Put { key, spec } => spec::feature_level(key.kind, spec),
-            Operation::Delete { key } => key.kind.feature_level(),
-            Operation::Restore { key, spec, .. } => {
-                spec::feature_level(key.kind, spec).max(RESTORE_LEVEL)
+            Operation::Put { key, spec } | Operation::Restore { key, spec, .. } => {
+                spec::feature_level(key.kind, spec)
             }
+            Operation::Delete { key } => key.kind.info().since,
         }
     }
 

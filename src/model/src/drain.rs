@@ -189,7 +189,6 @@ mod tests {
                 now: Timestamp(now),
                 is_time_confirmed: true,
             };
-            assert_eq!(claim.command().feature_level(), crate::limits::DRAIN_LEVEL);
             state.apply(&Command {
                 proposed_at: Timestamp(1),
                 actor: "test".into(),

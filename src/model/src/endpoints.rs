@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use super::digest::{Digest, SetHash};
 use super::ids::Revision;
-use super::limits::{DISCOVERY_LEVEL, ENDPOINTS_LEVEL, UNDERSCORE_LEVEL};
 use super::resource::Name;
 
 /// The maximum number of endpoints per source.
@@ -38,7 +37,7 @@ pub enum EndpointSource {
         /// The revision that created the service.
         created_revision: Revision,
     },
-    /// Instances listed by a service registry. Requires feature level 8.
+    /// Instances listed by a service registry.
     Discovery {
         /// The `Discovery` resource.
         discovery: Name,
@@ -64,7 +63,7 @@ impl EndpointSource {
 /// The key of an endpoint: its source and its id within that source.
 pub type EndpointKey = (EndpointSource, String);
 
-/// A batch of changes to dynamic endpoints. Requires feature level 7.
+/// A batch of changes to dynamic endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointChanges {
     /// The term of the leader that made the changes. The changes are ignored once changes from a
@@ -86,30 +85,6 @@ pub struct EndpointChange {
     pub put: Vec<(String, Bytes)>,
     /// The ids of the endpoints to remove.
     pub remove: Vec<String>,
-}
-
-impl EndpointChanges {
-    /// Returns the feature level that the changes require.
-    pub(super) fn feature_level(&self) -> u32 {
-        let of_source = |change: &EndpointChange| match change.source {
-            // The address is the only part of a registration that can contain `_`.
-            EndpointSource::Registration { .. }
-                if change
-                    .put
-                    .iter()
-                    .any(|(_, document)| document.contains(&b'_')) =>
-            {
-                UNDERSCORE_LEVEL
-            }
-            EndpointSource::Registration { .. } => ENDPOINTS_LEVEL,
-            EndpointSource::Discovery { .. } => DISCOVERY_LEVEL,
-        };
-        self.changes
-            .iter()
-            .map(of_source)
-            .max()
-            .unwrap_or(ENDPOINTS_LEVEL)
-    }
 }
 
 /// All dynamic endpoints. Cloning costs O(1).

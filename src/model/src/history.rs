@@ -1,6 +1,6 @@
 //! The change history: the author, time, and old and new content of each revision.
 //!
-//! It is bounded by count and size, independently of Raft log compaction. From feature level 19, the
+//! It is bounded by count and size, independently of Raft log compaction. The
 //! team that uses most of it loses its oldest revisions, so the history can have gaps.
 
 use std::cmp::Reverse;

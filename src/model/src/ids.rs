@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The id of a Raft node within its cluster. The id of a removed member is never reused.
 pub type NodeId = u64;
 
-/// The IDs that a cluster gives to ephemeral nodes, from feature level 18.
+/// The IDs that a cluster gives to ephemeral nodes.
 pub const EPHEMERAL_IDS: std::ops::Range<NodeId> = 1 << 32..1 << 33;
 
 /// The number of transactions that changed something: 1, 2, 3 and so on, without gaps. Zero is the

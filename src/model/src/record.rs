@@ -49,7 +49,7 @@ pub enum StateRecord {
         /// The incarnation of the member's data directory.
         incarnation: [u8; 16],
     },
-    /// One chunk of a staged upload. Chunks are written in order. Requires feature level 1.
+    /// One chunk of a staged upload. Chunks are written in order.
     StagedChunk {
         /// The upload that the chunk belongs to.
         upload: UploadId,
@@ -57,15 +57,14 @@ pub enum StateRecord {
         chunk: StagedChunk,
     },
     /// A history entry that had too many changes to keep. It appears in order among the
-    /// [`StateRecord::History`] records. Requires feature level 1.
+    /// [`StateRecord::History`] records.
     LargeRevision {
         /// The entry, with an empty list of changes.
         entry: HistoryEntry,
         /// The number of omitted changes.
         omitted: ChangeCounts,
     },
-    /// The data shared by all dynamic endpoints. It precedes their records. Requires feature level
-    /// 7.
+    /// The data shared by all dynamic endpoints. It precedes their records.
     EndpointsHeader {
         /// The overall version of the endpoints.
         version: u64,
@@ -74,39 +73,39 @@ pub enum StateRecord {
         /// The version of each source.
         versions: Vec<(EndpointSource, u64)>,
     },
-    /// A dynamic endpoint. Requires feature level 7.
+    /// A dynamic endpoint.
     Endpoint {
         /// The endpoint's source and id.
         key: EndpointKey,
         /// The endpoint's document as canonical JSON.
         document: Bytes,
     },
-    /// The reason for a revision in the history. Requires feature level 15.
+    /// The reason for a revision in the history.
     Message {
         /// The revision.
         revision: Revision,
         /// The author's reason.
         message: String,
     },
-    /// An account with its tokens. Requires feature level 15.
+    /// An account with its tokens.
     Account(Account),
-    /// A change of accounts. Events are ordered oldest first. Requires feature level 15.
+    /// A change of accounts. Events are ordered oldest first.
     AccessEvent(AccessEvent),
-    /// The data shared by all status documents. Requires feature level 16.
+    /// The data shared by all status documents.
     StatusHeader {
         /// The version of the documents.
         version: u64,
         /// The term of the last leader that wrote.
         term: u64,
     },
-    /// A status document. Requires feature level 16.
+    /// A status document.
     Status {
         /// The document's key.
         key: String,
         /// The document.
         document: Bytes,
     },
-    /// The number of IDs that were given to ephemeral nodes. Requires feature level 18.
+    /// The number of IDs that were given to ephemeral nodes.
     EphemeralIds(u64),
     /// The state's note. Requires the first unreleased feature level.
     #[cfg(feature = "next-format")]

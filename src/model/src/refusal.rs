@@ -4,7 +4,7 @@
 //! Gateway API and Ingress, and the table's compiler, therefore all use this module.
 //!
 //! A refusal names the policy [`MARK`] and has no backend. Every version responds to that with 500
-//! and treats it as a guard for other spellings of the path, so it needs no feature level. Its
+//! and treats it as a guard for other spellings of the path. Its
 //! matches cover at least the requests of the original:
 //!
 //! | the original has | the refusal has |

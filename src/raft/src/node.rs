@@ -64,6 +64,7 @@ impl Node {
             core.spawn(rotation::run(node.clone()));
         }
         core.spawn(writes::run(node.clone()));
+        core.spawn(feature_level::raise_outdated(node.clone()));
         Ok(node)
     }
 

@@ -1,12 +1,12 @@
-//! Distinguishes voters from learners, once the feature level lets them behave differently.
+//! Distinguishes voters from learners.
 //!
-//! From level 18, background work grows linearly with the number of learners: voters talk to each
-//! other, and a learner talks to one voter. Below that level, every member behaves like a voter.
+//! Background work grows linearly with the number of learners: voters talk to each other, and a
+//! learner talks to one voter. Until the state reserves the IDs of ephemeral nodes, as in a new
+//! cluster's first moments, every member behaves like a voter.
 
 use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver;
-use raftgate_model::limits::SCALE_LEVEL;
 use raftgate_model::{EPHEMERAL_IDS, NodeId, State};
 use tokio::sync::watch;
 
@@ -20,14 +20,14 @@ use crate::store::{LogId, StoredMembership};
 pub(super) struct Tiers {
     pub(super) raft: watch::Receiver<Option<Raft>>,
     pub(super) states: watch::Receiver<State>,
-    /// Whether this node is ephemeral, which implies the level even before the log has arrived.
+    /// Whether this node is ephemeral, which implies the reservation even before the log has arrived.
     pub(super) is_own_ephemeral: bool,
     pub(super) progress: Arc<Progress>,
 }
 
 impl Tiers {
     pub(super) fn is_active(&self) -> bool {
-        self.is_own_ephemeral || self.states.borrow().feature_level() >= SCALE_LEVEL
+        self.is_own_ephemeral || self.states.borrow().reserves_ephemeral_ids()
     }
 
     /// Returns the latest membership in the log, which is empty until Raft is running.

@@ -135,7 +135,7 @@ fn check_route(template: &RouteTemplate, service: &str, route: &Value) -> Result
                 .to_owned(),
         );
     }
-    // Members below feature level 14 generate no such route, and all members must agree.
+    // The previous release generates no such route, and all members must agree.
     if service.contains('_') && is_in_host {
         return Err(
             "the name has a `_`, which a generated host cannot contain; rename the service or add \

@@ -60,11 +60,7 @@ async fn a_data_directory_of_level_36_opens_with_its_trials_and_confined_identit
             json!(["snapshot: passed", "promoted", "passed", 3]),
         ]
     );
-    // Only the digest shows the clock, the dismissals, the purges and the logouts.
-    // The fixture has no idempotency key or upload left, so no tick changes the digest.
-    let status = cluster.get(0, "/v1/cluster").await.unwrap();
-    assert_eq!(status["featureLevel"], 36, "{status}");
-    assert_eq!(status["stateDigest"], expected["state"], "{status}");
+    super::wait_for_raise(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,6 +76,5 @@ async fn a_backup_of_level_36_is_restored_with_its_confined_identities_but_witho
     // The history still names the team whose trial became this revision.
     let revision = cluster.get(0, "/v1/revisions/8").await.unwrap();
     assert_eq!(revision["actor"], "shop", "{revision}");
-    let status = cluster.get(0, "/v1/cluster").await.unwrap();
-    assert_eq!(status["featureLevel"], 36, "{status}");
+    super::wait_for_raise(&cluster).await;
 }

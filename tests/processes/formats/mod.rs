@@ -39,10 +39,12 @@ mod level_52;
 use std::fs;
 use std::path::Path;
 
+use raftgate_model::limits::{FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN};
+use raftgate_raft::store::{self, StoreOptions};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, bare, route};
+use crate::harness::{Cluster, bare, eventually, route};
 
 /// Unpacks a fixture into the first node of a new cluster. Also returns the expected API output.
 fn unpack(fixture: &str) -> (Cluster, Value) {
@@ -61,6 +63,46 @@ fn unpack(fixture: &str) -> (Cluster, Value) {
     cluster.prepare_single("fixture", &secrets);
     let expected = fs::read(node.dir.join("expected.json")).unwrap();
     (cluster, serde_json::from_slice(&expected).unwrap())
+}
+
+/// Checks that a fixture's snapshot and log replay to the state that its version had. A running node
+/// cannot show that, because it raises the feature level, which is part of the digest.
+async fn check_replay(fixture: &str) {
+    let (cluster, expected) = unpack(fixture);
+    let mut opened = store::open(StoreOptions {
+        dir: cluster.nodes[0].data_dir(),
+        node_id: None,
+        cluster_name: "fixture".to_owned(),
+        feature_level_max: FEATURE_LEVEL_MAX,
+        metrics: raftgate_observe::Metrics::new(),
+    })
+    .unwrap();
+    let mut applied = opened.applied.borrow().clone();
+    for entry in opened.log.entries().await.unwrap() {
+        if Some(entry.log_id) > applied.log_id {
+            applied.apply(entry).unwrap();
+        }
+    }
+    opened.closer.close().await;
+    let digest = applied.state.state_digest().to_string();
+    assert_eq!(digest, expected["state"], "{fixture}");
+}
+
+/// Waits until the node has raised its cluster to the level of the previous release.
+async fn wait_for_raise(cluster: &Cluster) {
+    eventually("the level of the previous release", || async {
+        (cluster.get(0, "/v1/cluster").await?["featureLevel"] == FEATURE_LEVEL_MIN).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_logs_replay_to_the_same_state() {
+    check_replay("format-1.tar.gz").await;
+    // Only the digest shows the clock, the dismissals, the purges and the logouts.
+    for level in [7, 8, 9, 10, 11, 12, 13, 27, 36] {
+        check_replay(&format!("level-{level}.tar.gz")).await;
+    }
 }
 
 /// Starts the node and compares its resources, and the digest of every revision, with `expected`.
@@ -86,8 +128,7 @@ async fn check(cluster: &mut Cluster, expected: &Value) {
 async fn a_data_directory_of_format_1_opens_with_all_data() {
     let (mut cluster, expected) = unpack("format-1.tar.gz");
     check(&mut cluster, &expected).await;
-    let status = cluster.get(0, "/v1/cluster").await.unwrap();
-    assert_eq!(status["stateDigest"], expected["state"], "{status}");
+    wait_for_raise(&cluster).await;
     // The node accepts new writes and can read them after a restart.
     let revision = cluster
         .put(0, "/v1/routes/next", &route("/next", "orders"))
@@ -151,11 +192,7 @@ async fn a_data_directory_of_level_7_opens_with_registered_endpoints_and_its_own
     let (mut cluster, expected) = unpack("level-7.tar.gz");
     check(&mut cluster, &expected).await;
     let status = cluster.get(0, "/v1/cluster").await.unwrap();
-    assert_eq!(
-        (&status["stateDigest"], &status["endpointsDigest"]),
-        (&expected["state"], &expected["endpoints"]),
-        "{status}"
-    );
+    assert_eq!(status["endpointsDigest"], expected["endpoints"], "{status}");
     let endpoints = cluster
         .get(0, "/v1/services/orders/endpoints")
         .await
@@ -180,11 +217,7 @@ async fn a_data_directory_of_level_8_opens_with_the_endpoints_of_registries() {
     let (mut cluster, expected) = unpack("level-8.tar.gz");
     check(&mut cluster, &expected).await;
     let status = cluster.get(0, "/v1/cluster").await.unwrap();
-    assert_eq!(
-        (&status["stateDigest"], &status["endpointsDigest"]),
-        (&expected["state"], &expected["endpoints"]),
-        "{status}"
-    );
+    assert_eq!(status["endpointsDigest"], expected["endpoints"], "{status}");
     let endpoints = async |service: &str| {
         let response = cluster
             .get(0, &format!("/v1/services/{service}/endpoints"))
@@ -222,8 +255,7 @@ async fn a_data_directory_of_level_8_opens_with_the_endpoints_of_registries() {
 async fn a_data_directory_of_level_9_opens_with_policies_and_credentials() {
     let (mut cluster, expected) = unpack("level-9.tar.gz");
     check(&mut cluster, &expected).await;
-    let status = cluster.get(0, "/v1/cluster").await.unwrap();
-    assert_eq!(status["stateDigest"], expected["state"], "{status}");
+    wait_for_raise(&cluster).await;
     // The API key and the password were both stored as hashes.
     let status_of = async |path: &str, key: &str| {
         let request = cluster
@@ -253,10 +285,6 @@ async fn a_data_directory_of_level_9_opens_with_policies_and_credentials() {
 async fn a_data_directory_of_level_10_opens_with_its_rate_limit() {
     let (mut cluster, expected) = unpack("level-10.tar.gz");
     check(&mut cluster, &expected).await;
-    assert_eq!(
-        cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"],
-        expected["state"]
-    );
     // The service has no endpoints, so a request that is allowed through gets a 503.
     for status in [503, 503, 429] {
         assert_eq!(
@@ -277,10 +305,6 @@ async fn a_data_directory_of_level_10_opens_with_its_rate_limit() {
 async fn a_data_directory_of_level_11_opens_with_the_key_of_its_dns_server() {
     let (mut cluster, expected) = unpack("level-11.tar.gz");
     check(&mut cluster, &expected).await;
-    assert_eq!(
-        cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"],
-        expected["state"]
-    );
     // A query is signed before the connection is opened.
     cluster
         .expect(
@@ -296,10 +320,6 @@ async fn a_data_directory_of_level_11_opens_with_the_key_of_its_dns_server() {
 async fn a_data_directory_of_level_12_opens_with_its_login_options() {
     let (mut cluster, expected) = unpack("level-12.tar.gz");
     check(&mut cluster, &expected).await;
-    assert_eq!(
-        cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"],
-        expected["state"]
-    );
     let url = cluster.nodes[0].proxy("/?token=a&token=b");
     let refused = cluster.client.get(&url).send().await.unwrap();
     assert_eq!(
@@ -326,10 +346,6 @@ async fn a_data_directory_of_level_12_opens_with_its_login_options() {
 async fn a_data_directory_of_level_13_opens_with_its_priorities() {
     let (mut cluster, expected) = unpack("level-13.tar.gz");
     check(&mut cluster, &expected).await;
-    assert_eq!(
-        cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"],
-        expected["state"]
-    );
     assert_eq!(
         cluster.get(0, "/v1/table").await.unwrap()["notCompiled"],
         json!([])
@@ -433,9 +449,7 @@ async fn the_data_and_the_backup_of_level_27_open_with_their_scripts_purges_and_
         let greeting = cluster.client.get(cluster.nodes[0].proxy("/greeting"));
         let greeting = greeting.send().await.unwrap().text().await.unwrap();
         assert_eq!(greeting, "a stored secret");
-        // The digest covers the purges, the logouts and the key of the sessions, which backups omit.
-        let status = cluster.get(0, "/v1/cluster").await.unwrap();
-        assert_eq!(status["stateDigest"] != expected["state"], is_restored);
+        wait_for_raise(&cluster).await;
     }
 }
 

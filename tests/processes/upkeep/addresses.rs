@@ -141,11 +141,7 @@ async fn a_node_of_version_0_6_moves_rotates_and_is_restored() {
         .on(0, &format!("cluster move 1 {host}:7081"))
         .await
         .unwrap();
-    let raising = format!(
-        "cluster raise-feature-level {}",
-        raftgate_model::limits::LEVEL_OF_0_8
-    );
-    machines.on(0, &raising).await.unwrap();
+    machines.on(0, "cluster raise-feature-level").await.unwrap();
     machines.rotate(0).await;
     let backup = Backup::read(&machines.back_up(0).await).unwrap();
     assert_eq!(unreadable(backup.state(), &[]).len(), 1);

@@ -6,7 +6,6 @@ use axum::extract::Request;
 use raftgate_api as api;
 use raftgate_checks::{Finding, codes};
 use raftgate_model::drain::{ALL, Action, Claim, DEPLOY, Mark};
-use raftgate_model::limits::DRAIN_LEVEL;
 use raftgate_model::{Kind, Name, Outcome, State, Status, units};
 
 use super::{Versions, check_listed, own_service};
@@ -158,11 +157,6 @@ async fn check(
         .map_err(|_| Problem::unavailable("this node does not serve the latest changes yet"))?;
     let found = own_service(call, state, &table, service)?;
     call.trail.resource(Kind::Service, service);
-    if state.feature_level() < DRAIN_LEVEL {
-        return Err(Problem::conflict(format!(
-            "marks need feature level {DRAIN_LEVEL}, because an older node would ignore them; see `raftgate status`"
-        )));
-    }
     address.map_or(Ok(()), |address| check_listed(found, address))
 }
 

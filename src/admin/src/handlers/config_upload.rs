@@ -55,9 +55,9 @@ pub(crate) const CONFIGURATIONS_MAX: usize = 16;
 /// The maximum number of body pieces queued for the parser.
 const PIECES_MAX: usize = 4;
 
-/// The feature level of the kinds that a prune covers if the client names none. A client that does not know a later
+/// The latest `since` of the kinds that a prune covers if the client names none. A client that does not know a later
 /// kind omits its resources from an export, and must not delete them by applying that export.
-const UNNAMED_KINDS_LEVEL: u32 = 52;
+const UNNAMED_KINDS_SINCE: u32 = 52;
 
 /// `PUT /v1/config?prune=true`
 pub(crate) async fn put(Admitted(shared, call): Admitted, request: Request) -> Reply {
@@ -175,7 +175,7 @@ fn prunable(call: &Call, requested: &Selection) -> Result<Selection, Problem> {
     let names_kinds = call.parameters.get("kind").is_some();
     let requested = &requested
         .clone()
-        .with_kinds(|kind| names_kinds || kind.info().since <= UNNAMED_KINDS_LEVEL);
+        .with_kinds(|kind| names_kinds || kind.info().since <= UNNAMED_KINDS_SINCE);
     if call.principal.scope.is_none() {
         return Ok(requested.clone());
     }

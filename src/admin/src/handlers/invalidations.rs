@@ -9,7 +9,6 @@ use http::Uri;
 use itertools::Itertools as _;
 use raftgate_admission::at;
 use raftgate_api as api;
-use raftgate_model::limits::{CACHE_LEVEL, SITES_LEVEL, SUBJECTS_LEVEL};
 use raftgate_model::login::Logout;
 use raftgate_model::path::{EscapedSlashes, escaped_for_clients, normalize};
 use raftgate_model::purge::{Purge, Selector};
@@ -63,17 +62,11 @@ pub(crate) async fn log_out(Admitted(shared, call): Admitted, request: Request) 
             ))
         })?;
     call.trail.resource(Kind::Policy, policy.as_str());
-    let older_nodes = (subject.is_some() && state.feature_level() < SUBJECTS_LEVEL).then(|| {
-        format!(
-            "nodes of version 0.3.0 compare the subject only with `sub` and a verified `email`; \
-             upgrade all nodes, and raise the feature level to {SUBJECTS_LEVEL}"
-        )
-    });
     commit(
         &shared,
         &call,
         Logout::changes(state.status(), &policy, subject, now()),
-        Vec::from_iter(older_nodes),
+        Vec::new(),
     )
     .await
 }
@@ -84,12 +77,6 @@ pub(crate) async fn purge(Admitted(shared, call): Admitted, request: Request) ->
     call.principal.check_name(Kind::Route, &body.route)?;
     let selectors = selectors(&body).map_err(|error| Problem::invalid(vec![error]))?;
     let state = current_state(&shared, &call).await?;
-    if state.feature_level() < CACHE_LEVEL {
-        return Err(Problem::conflict(format!(
-            "the cache needs feature level {CACHE_LEVEL}; see `raftgate cluster \
-             raise-feature-level`"
-        )));
-    }
     let table = table_of(&shared, &call, &state).await?;
     let running = Running::all(state.status()).map(|(_, running)| running.record);
     let running = Vec::from_iter(running);
@@ -110,14 +97,8 @@ pub(crate) async fn purge(Admitted(shared, call): Admitted, request: Request) ->
     let warning = purge_warning(&shared, &table, &body.route, first);
     let has_no_effect =
         |tried: &TrialTable| purge_warning(&shared, &tried.table, &body.route, first).is_some();
-    let mut warnings =
+    let warnings =
         Vec::from_iter(warning.filter(|_| table.trial_tables().iter().all(has_no_effect)));
-    if matches!(first, Selector::Tag(_)) && state.feature_level() < SITES_LEVEL {
-        warnings.push(format!(
-            "nodes of version 0.3.0 find tags only in Cache-Tag, not in Surrogate-Key; upgrade \
-             all nodes, and raise the feature level to {SITES_LEVEL}"
-        ));
-    }
     let changes = Purge::changes(state.status(), &body.route, selectors, exists);
     commit(&shared, &call, changes, warnings).await
 }

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use http::StatusCode;
 use raftgate_api::Drain;
 use raftgate_api::RegistrationResult;
-use raftgate_model::limits::FAILOVER_LEVEL;
 use raftgate_model::spec::{canonical, format_duration, parse_registration};
 use raftgate_model::{
     CommandBody, ENDPOINT_ID_BYTES_MAX, ENDPOINTS_MAX, ENDPOINTS_PER_SOURCE_MAX, EndpointChange,
@@ -61,7 +60,6 @@ pub(crate) async fn put(
     check_own_port(&shared, &call, &state, &service, &registration.address).await?;
     let document = checked_document(
         &shared,
-        &state,
         &service,
         registration.document(),
         document.get("zone"),
@@ -137,20 +135,14 @@ fn check_room(call: &Call, state: &Resources, source: &EndpointSource) -> Result
     Ok(())
 }
 
-/// Returns the document to store for a registration, if the cluster and the service accept it.
+/// Returns the document to store for a registration, if the service accepts it.
 fn checked_document(
     shared: &Shared,
-    state: &Resources,
     service: &str,
     mut stored: Value,
     zone: Option<&Value>,
 ) -> Result<Bytes, Problem> {
     if let Some(zone) = zone.filter(|zone| !zone.is_null()) {
-        if state.feature_level() < FAILOVER_LEVEL {
-            return Err(Problem::conflict(format!(
-                "`zone` needs feature level {FAILOVER_LEVEL}; see `raftgate status`"
-            )));
-        }
         stored["zone"] = zone
             .as_str()
             .map_or_else(|| zone.to_string(), str::to_owned)

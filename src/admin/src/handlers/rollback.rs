@@ -11,7 +11,7 @@ use axum::Extension;
 use axum::extract::{Request, State as Shares};
 use http::StatusCode;
 use raftgate_checks::{Effect, Finding, Findings, Written};
-use raftgate_model::limits::{ACCESS_LEVEL, TRANSACTION_OPERATIONS_MAX};
+use raftgate_model::limits::TRANSACTION_OPERATIONS_MAX;
 use raftgate_model::{Operation, Precondition, ResourceKey, Revision, State, Transaction};
 use tokio::time::Instant;
 
@@ -43,9 +43,7 @@ pub(crate) async fn post(
     options.gate = options.gate.for_rollback();
     let (body, _share) = received.json().await?;
     let target = Target::read(&body).map_err(Problem::invalid)?;
-    if let Target::Undo(revision) = target
-        && shared.admin.cluster.state().feature_level() >= ACCESS_LEVEL
-    {
+    if let Target::Undo(revision) = target {
         call.message
             .get_or_insert_with(|| format!("Undo revision {revision}"));
     }

@@ -7,8 +7,7 @@
 //! If a resource has since been deleted, or deleted and recreated, its original `createdRevision`
 //! is restored. This matters because the oldest of several equally specific routes wins, and a
 //! rollback should restore the same winner. An account with a scope cannot do that, because it
-//! would gain precedence over other teams' routes. Neither can a cluster below feature level
-//! [`RESTORE_LEVEL`], so the response includes a warning in that case.
+//! would gain precedence over other teams' routes.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +19,7 @@ use raftgate_checks::{Fact, Finding, Findings, codes};
 use raftgate_identity::secrets::Keyring;
 use raftgate_identity::secrets::rotation::resealed;
 use raftgate_model::access::Scope;
-use raftgate_model::limits::{RESTORE_LEVEL, TRANSACTION_OPERATIONS_MAX};
+use raftgate_model::limits::TRANSACTION_OPERATIONS_MAX;
 use raftgate_model::managed::{Control, ManagedBy};
 use raftgate_model::schema::walk::redact;
 use raftgate_model::spec::FieldError;
@@ -129,8 +128,6 @@ impl Target {
             .iter_mut()
             .filter_map(|change| revocation::omit_from(change, state));
         let revoked = Vec::from_iter(revoked);
-        let has_level = state.feature_level() >= RESTORE_LEVEL;
-        let mut younger = Vec::new();
         let operation = |Change { key, before, after }| {
             let Some(before) = before else {
                 return Operation::Delete { key };
@@ -140,15 +137,12 @@ impl Target {
             let is_same = after.is_some_and(|it: Version| it.created_revision == created_revision);
             if is_same || client.scope.is_some() {
                 Operation::Put { key, spec }
-            } else if has_level {
+            } else {
                 Operation::Restore {
                     key,
                     spec,
                     created_revision,
                 }
-            } else {
-                younger.push(key.clone());
-                Operation::Put { key, spec }
             }
         };
         let operations: Vec<Operation> = changes.into_iter().map(operation).collect();
@@ -165,13 +159,6 @@ impl Target {
             let search = || present.dangling(gone(&operations), is_changed);
             warnings.add(dangling.get_or_insert_with(search).clone());
         }
-        warnings.add((!younger.is_empty()).then(|| {
-            codes::age_not_restored(
-                state.feature_level(),
-                Fact::some_of(&younger),
-                RESTORE_LEVEL,
-            )
-        }));
         warnings
             .add((!skipped.is_empty()).then(|| codes::managed_skipped(Fact::some_of(&skipped))));
         Ok(Plan {

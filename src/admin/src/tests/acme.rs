@@ -4,7 +4,7 @@
 use raftgate_identity::secrets::Keyring;
 use raftgate_model::Stored as _;
 use raftgate_model::acme::{Issued, certificate_id};
-use raftgate_model::limits::{ACME_LEVEL, FEATURE_LEVEL_MAX};
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{Command, CommandBody, StatusChanges, Timestamp};
 use raftgate_table::acme::secret_location;
 use rcgen::date_time_ymd;
@@ -341,21 +341,6 @@ async fn states_name_each_problem_and_stay_inside_a_scope() {
 #[tokio::test]
 async fn mistakes_in_an_issuer_are_named() {
     let api = Api::with_keys(&[1]);
-    raise(&api, ACME_LEVEL - 1);
-    let request = json!({"acme": {"issuer": "ca", "hosts": ["a.example"]}});
-    assert_eq!(
-        api.put("/v1/certificates/a?dryRun", &request).await.status,
-        409
-    );
-    assert_eq!(
-        api.put("/v1/acmeissuers/ca?dryRun", &issuer(json!({})))
-            .await
-            .status,
-        409
-    );
-    raise(&api, ACME_LEVEL);
-    let rsa = issuer(json!({"keyType": "RSA-2048"}));
-    assert_eq!(api.put("/v1/acmeissuers/ca?dryRun", &rsa).await.status, 409);
     raise(&api, FEATURE_LEVEL_MAX);
     let hook = |url: &str, token: &Value| json!({"dns": {"webhook": {"url": url, "token": token}}});
     api.put(

@@ -527,29 +527,3 @@ async fn an_idempotent_retry_is_recognized_without_leaking_the_key() {
         "{one:?} {two:?}"
     );
 }
-
-#[tokio::test]
-async fn a_low_feature_level_rejects_certificates() {
-    let api = Api::with_keys(&[1]);
-    raise(&api, 1);
-    let refused = transact(
-        &api,
-        "?dryRun=true",
-        "a",
-        &TestCertificate::new(&["a.com"]).spec(),
-    )
-    .await;
-    assert!(
-        refused.status == 409 && refused.text.contains("raise-feature-level 2"),
-        "{refused:?}"
-    );
-    raise(&api, 2);
-    let preview = transact(
-        &api,
-        "?dryRun=true",
-        "a",
-        &TestCertificate::new(&["a.com"]).spec(),
-    )
-    .await;
-    assert_eq!(preview.status, 200, "{preview:?}");
-}

@@ -2,12 +2,10 @@
 
 use raftgate_base::clock::now;
 use raftgate_model::acme::{DnsCheck, DnsFault, HOUR, Schedule, certificate_id};
-use raftgate_model::limits::DOMAINS_LEVEL;
 use raftgate_model::{Stored as _, Timestamp};
 
 use super::access::{Teams, assert_problem};
 use super::acme::{CA, issue, issuer, store};
-use super::certificates::raise;
 use super::*;
 use crate::protocol::render::time;
 
@@ -277,16 +275,13 @@ async fn a_star_allows_only_routes_for_free_hosts() {
 }
 
 #[tokio::test]
-async fn wrong_settings_and_an_older_cluster_are_refused() {
+async fn wrong_settings_are_refused() {
     let api = Api::with_keys(&[1]);
-    raise(&api, DOMAINS_LEVEL - 1);
     for (routes, expected) in [
         (json!({"pointsTo": []}), "must not be empty"),
         (json!({"pointsTo": ["edge.example:443"]}), "without a port"),
         (json!({"pointsTo": ["*.example"]}), "one name or IP address"),
         (json!({"resolvers": ["10.0.0.1"]}), "needs `pointsTo`"),
-        (json!({"pointsTo": ["Edge.Example.", "[::1]"]}), "level 51"),
-        (json!({"maxCertificates": 100_000}), "level 51"),
     ] {
         let response = api
             .put(

@@ -300,29 +300,14 @@ async fn a_rollback_restores_the_winning_route() {
         let route = api.get("/v1/routes/z-older").await.body;
         (route["createdRevision"].clone(), route["revision"].clone())
     };
-    // Below the required feature level, the route is recreated as the newest route, and the
-    // response includes a warning.
-    for call in ["POST /v1/rollback?dryRun=true", "POST /v1/rollback"] {
-        let rolled_back = api.send(call, &[], back.clone()).await;
-        let warning = rolled_back.body["warnings"][0].as_str().unwrap_or_default();
-        assert!(
-            rolled_back.status == 200
-                && warning.contains("feature level 2: Route \"z-older\"; if several"),
-            "{call}: {rolled_back:?}"
-        );
-        assert!(
-            warning.contains("raftgate cluster raise-feature-level 3"),
-            "{warning}"
-        );
-    }
+    // The route is created again, as the newest one.
+    api.put("/v1/routes/z-older", &route("/", "s")).await;
     assert_eq!(
         (ages().await, responding(&api).await),
         ((json!(4), json!(4)), json!("a-younger"))
     );
 
-    // At the required level, the same call restores the route's age even though the spec is
-    // unchanged.
-    raise(&api, 3);
+    // The rollback restores the route's age, even though the spec is unchanged.
     let dry = api
         .send("POST /v1/rollback?dryRun=true", &[], back.clone())
         .await;

@@ -52,13 +52,6 @@ async fn a_service_over_tls_needs_a_level_and_its_certificate() {
         "endpoints": [{"address": "10.0.0.1:443"}], "protocol": "https",
         "tls": {"hostname": "orders.internal", "clientCertificate": "gateway", "insecureSkipVerify": true},
     });
-    let dry = api
-        .send("PUT /v1/services/orders?dryRun=true", &[], spec.to_string())
-        .await;
-    assert!(
-        dry.status == 409 && dry.text.contains("needs feature level 2"),
-        "{dry:?}"
-    );
     let created = api.put("/v1/services/orders", &spec).await;
     let warnings = created.body["warnings"]
         .as_array()
@@ -100,8 +93,7 @@ async fn a_grpc_route_is_a_resource_like_any_other() {
         put_operation("Service", "orders", &service(1))]});
     let transaction = ("POST /v1/transactions?dryRun=true", put.to_string());
     let dry = api.send(transaction.0, &[], transaction.1.clone()).await;
-    assert_eq!(dry.status, 409, "{dry:?}");
-    assert!(dry.text.contains("needs feature level 1"), "{dry:?}");
+    assert_eq!(dry.status, 200, "{dry:?}");
 
     let created = api.put("/v1/grpcroutes/calls", &spec).await;
     assert_eq!(

@@ -111,21 +111,14 @@ async fn a_write_that_cannot_be_judged_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_trial_needs_its_feature_level_and_a_repeated_request_finds_it() {
+async fn a_repeated_request_finds_its_trial() {
     let api = Api::with_keys(&[1]);
     let body = route_of("a.test", "/").to_string();
     let send = async |call| {
         api.send(call, &[("idempotency-key", "a")], body.clone())
             .await
     };
-    raise(&api, 33);
-    assert_problem(
-        &send("PUT /v1/routes/a?trial=1h").await,
-        409,
-        "feature level 34",
-    );
-    assert_eq!(api.cluster.state().trial_uploads().count(), 0);
-    raise(&api, 34);
+    raise(&api, 52);
     let first = send("PUT /v1/routes/a?trial=1h").await.body["trial"].clone();
     let id = first["id"].as_str().unwrap();
     assert_eq!(

@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use raftgate_config::RenewalConfig;
 use raftgate_identity::tls::{Authority, PeerFiles, PeerTls, Signer, Subject};
-use raftgate_model::limits::{FEATURE_LEVEL_MAX, UPKEEP_LEVEL};
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::spec::SESSION_KEY;
 use raftgate_raft::store::{self, StoreOptions};
 use raftgate_raft::{Node, NodeOptions, Transport};
 use raftgate_testing::wait::{eventually, until};
 
-use super::certificates::raise;
 use super::*;
 
 async fn start_signing_node(dir: &std::path::Path, live: &raftgate_table::Live) -> Node {
@@ -136,33 +135,19 @@ pub(super) async fn make_each_call() -> Api {
 #[tokio::test]
 async fn refusals_name_their_fix() {
     let api = Api::open();
-    for (level, call, body, words) in [
+    for (call, body, words) in [
+        ("PUT /v1/cluster/voters", json!({"count": 4}), "3 and 5"),
         (
-            UPKEEP_LEVEL - 1,
-            "PUT /v1/cluster/voters",
-            json!({"count": 3}),
-            "raise-feature-level 43",
-        ),
-        (
-            UPKEEP_LEVEL,
-            "PUT /v1/cluster/voters",
-            json!({"count": 4}),
-            "3 and 5",
-        ),
-        (
-            UPKEEP_LEVEL,
             "PUT /v1/cluster/voters",
             json!({"count": 3, "exchangeAfter": "1s"}),
             "from 10s",
         ),
         (
-            UPKEEP_LEVEL,
             "POST /v1/cluster/invitations",
             json!({}),
             "cluster.tls.ca_key",
         ),
     ] {
-        raise(&api, level);
         let response = api.send(call, &[], body.to_string()).await;
         assert!(
             response.body["detail"].as_str().unwrap().contains(words),

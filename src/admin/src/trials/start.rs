@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use itertools::Itertools as _;
 use raftgate_admission::at;
 use raftgate_model::Operation;
-use raftgate_model::limits::TRIAL_LEVEL;
 use raftgate_model::schema::walk::references_in;
 use raftgate_model::trial::{
     Record, Running, Settings, TEAM_TRIALS_MAX, TRIALS_MAX, TrialId, parse_share,
@@ -89,9 +88,6 @@ pub(crate) fn too_large() -> Problem {
 
 /// Checks that the cluster can try the change from `before` to `after`.
 pub(crate) fn check(before: &State, after: &State) -> Result<(), Problem> {
-    if let Some(reason) = CommandBody::refusal(TRIAL_LEVEL, before.feature_level()) {
-        return Err(Problem::conflict(reason));
-    }
     let stream_kinds = Kind::ALL.into_iter().filter(|kind| kind.is_stream_route());
     let stream_routes = stream_kinds.flat_map(|kind| before.resources_after(kind, None));
     let of_streams = stream_routes.flat_map(|route| references_in(route.key.kind, &route.spec));

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftgate_identity::tls::SigningKey;
-use raftgate_model::limits::UPKEEP_LEVEL;
 use raftgate_model::{State, units};
 use raftgate_observe::AuditEntry;
 use raftgate_raft::{Event, Host, Node, TroubleKind};
@@ -83,17 +82,10 @@ impl Host for Process {
     }
 }
 
-/// Returns the latest state, if the client and the feature level allow these calls.
+/// Returns the latest state, if the client may make these calls.
 async fn checked_state(shared: &Shared, call: &Call) -> Result<State, Problem> {
     call.principal.check_unscoped("manage the members")?;
-    let state = current_state(shared, call).await?;
-    if state.feature_level() < UPKEEP_LEVEL {
-        return Err(Problem::conflict(format!(
-            "this needs feature level {UPKEEP_LEVEL}: upgrade all members, and run `raftgate \
-             cluster raise-feature-level {UPKEEP_LEVEL}`"
-        )));
-    }
-    Ok(state)
+    current_state(shared, call).await
 }
 
 async fn write(shared: &Shared, call: &Call, documents: Documents) -> Result<(), Problem> {

@@ -4,7 +4,6 @@ use raftgate_admission::at;
 use raftgate_api::ALLOW_GUARD_LOSS;
 use raftgate_checks::{Class, Finding, Findings, Rendered};
 use raftgate_model::State;
-use raftgate_model::limits::LEVEL_OF_0_8;
 use raftgate_model::spec::FieldError;
 
 use crate::access::Principal;
@@ -49,9 +48,9 @@ impl Gate {
         client: &Principal,
     ) -> Result<(), Problem> {
         let render = |finding: &Finding| client.render(finding);
-        // Below this level, a resource cannot state its intent.
+        // Until the upgrade is complete, a resource cannot state its intent.
         let openings = Gate::openings(findings, render);
-        if !openings.is_empty() && !self.restores && state.feature_level() >= LEVEL_OF_0_8 {
+        if !openings.is_empty() && !self.restores && state.is_upgraded() {
             return Err(Problem::opening(openings));
         }
         if self.is_strict {

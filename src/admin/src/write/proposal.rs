@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use raftgate_model::access::Credential;
-use raftgate_model::limits::ACCESS_LEVEL;
 use raftgate_model::{
     Attributed, Command, CommandBody, IdempotencyKey, Outcome, Refusal, Revision, State,
     StatusChanges, Transaction,
@@ -45,7 +44,7 @@ pub(crate) async fn propose(
     let cluster = &shared.admin.cluster;
     let state = cluster.state();
     check_command(&state, &body)?;
-    let command = command(call, body, state.feature_level());
+    let command = command(call, body);
     drop(state);
     let _turn = growth::admit(shared, call, &command).await?;
     let is_late = call.deadline <= tokio::time::Instant::now();
@@ -87,24 +86,21 @@ pub(crate) fn check_command(state: &State, body: &CommandBody) -> Result<(), Pro
     managed::check(state, body)
 }
 
-/// Builds the client's command for a cluster at feature `level`. Below [`ACCESS_LEVEL`] there are no
-/// accounts, and a command with a message is refused.
-fn command(call: &Call, mut body: CommandBody, level: u32) -> Command {
-    if level >= ACCESS_LEVEL || call.message.is_some() {
-        let credential = match KnownBug::RevocationUnchecked.is_on() {
-            true => Credential::Node,
-            false => call.principal.credential.clone(),
-        };
-        body = CommandBody::Attributed(Box::new(Attributed {
-            credential,
-            message: call.message.clone(),
-            body,
-        }));
-    }
+/// Builds the client's command, which carries its credential and its message.
+fn command(call: &Call, body: CommandBody) -> Command {
+    let credential = if KnownBug::RevocationUnchecked.is_on() {
+        Credential::Node
+    } else {
+        call.principal.credential.clone()
+    };
     Command {
         proposed_at: now(),
         actor: call.principal.actor(),
-        body,
+        body: CommandBody::Attributed(Box::new(Attributed {
+            credential,
+            message: call.message.clone(),
+            body,
+        })),
     }
 }
 
@@ -132,7 +128,7 @@ pub(crate) async fn preview(
     let bytes = byte_count(&transaction);
     let body = CommandBody::Transaction(transaction);
     check_command(&state, &body)?;
-    let command = command(call, body, state.feature_level());
+    let command = command(call, body);
     if let Some(reason) = command.body.refused_at(state.feature_level()) {
         return Err(Problem::conflict(reason));
     }

@@ -246,11 +246,6 @@ codes! {
         fix "get a new one from the CA";
     large_prune(deleted, total): Risk,
         "the prune deletes {deleted} of {total} resources" fix "check that the files are complete";
-    age_not_restored(level, resources, needed): Warning,
-        "createdRevision is not restored, because the cluster is at feature level {level}: \
-         {resources}; if several routes match a request equally, the oldest one wins, which may \
-         not be the same route as before. Raise the level (raftgate cluster raise-feature-level \
-         {needed}) and roll back again";
     managed_skipped(resources): Warning, "resources from Kubernetes or Docker were skipped: {resources}"
         fix "change their objects or labels, or set `paused: true` in a Discovery of Kubernetes";
     trial_exists(trial): Remark, "trial {trial} already tries this change, so no other was started";

@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raftgate_model::limits::DEPLOY_OPTIONS_LEVEL;
 use raftgate_model::spec::{Instance, RouteTemplate};
 use raftgate_model::{EndpointChange, EndpointSource, Name, Revision, State};
 use raftgate_observe::Metrics;
@@ -244,8 +243,6 @@ impl FollowedRegistry {
                 service != NAMES && (known.is_listed || state.endpoints().count_of(&source) > 0);
             if service == NAMES {
                 self.mark_opted_in(&mut used, &state);
-            } else if state.feature_level() < DEPLOY_OPTIONS_LEVEL {
-                remove_backups(&mut used);
             }
             let is_empty_list = is_reported && used.is_empty();
             let mut change =
@@ -441,16 +438,6 @@ fn by_id(mut found: Vec<Instance>) -> InstanceSet {
         }
     }
     instances
-}
-
-/// Keeps only the instances with the lowest priority value, because members running older versions
-/// would treat backups as regular instances.
-fn remove_backups(instances: &mut InstanceSet) {
-    let listed = instances
-        .values()
-        .filter(|instance| instance.held_until.is_none());
-    let lowest = listed.map(|instance| instance.priority).min().unwrap_or(0);
-    instances.retain(|_, instance| instance.held_until.is_some() || instance.priority == lowest);
 }
 
 /// Builds the change that turns the endpoints of `source` in `state` into `used`. The size of the

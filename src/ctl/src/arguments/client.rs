@@ -314,8 +314,8 @@ pub enum ClusterCommand {
     },
     /// Raise the cluster to a feature level that all nodes support; this cannot be undone
     RaiseFeatureLevel {
-        /// Feature level to enable
-        level: u32,
+        /// Feature level to enable [default: this program's highest]
+        level: Option<u32>,
     },
     /// Transfer leadership to a voter
     Transfer {

@@ -10,11 +10,9 @@ use reqwest::Method;
 use thiserror::Error;
 
 use crate::arguments::ImpactArguments;
-use crate::client::older_nodes;
-use crate::client::older_nodes::is_risk;
 use crate::client::{CallError, Client};
 use crate::observe::printable;
-use crate::output::findings::{class_of, message, messages};
+use crate::output::findings::{class_of, is_risk, message, messages};
 use crate::output::print::{BAD, DIM, WARN, note, out, styled};
 use crate::output::prompt::{confirm_warnings, should_prompt};
 
@@ -260,11 +258,9 @@ impl Checked {
 
     /// Removes the warnings that were shown.
     pub(crate) fn hide_shown(&self, response: &mut WriteResult) {
-        response.findings = older_nodes::findings(response);
         response
             .findings
             .retain(|finding| !self.shown.contains(&message(finding)));
-        // Without findings, these would be printed instead.
         response.warnings.clear();
         response
             .lost_guards

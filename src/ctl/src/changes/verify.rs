@@ -11,7 +11,6 @@ use reqwest::Method;
 
 use crate::arguments::Verification;
 use crate::changes::impact::TooHarmful;
-use crate::client::older_nodes;
 use crate::client::{CallError, Client};
 use crate::observe::printable;
 use crate::output::findings::may_lose_guard;
@@ -211,10 +210,7 @@ async fn undo(client: &Client, revision: Revision) -> anyhow::Result<String> {
     let preview = client
         .write(Method::POST, "/v1/rollback?dryRun=true", &body)
         .await?;
-    if let Some(loss) = older_nodes::findings(&preview)
-        .into_iter()
-        .find(may_lose_guard)
-    {
+    if let Some(loss) = preview.findings.into_iter().find(may_lose_guard) {
         bail!(
             "after an undo, {}; if you accept that, run `raftgate undo {revision}`",
             printable(&loss.text)

@@ -9,7 +9,6 @@
 
 mod download;
 mod error;
-pub(crate) mod older_nodes;
 mod own_node;
 mod problem;
 mod ready;
@@ -113,12 +112,6 @@ impl<'a> Call<'a> {
             ..self
         }
     }
-}
-
-/// Returns true if a call failed because the node is too old to have it.
-pub(crate) fn is_unknown_call(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(),
-        Some(CallError::Refused(problem)) if crate::client::older_nodes::is_unknown_call(problem))
 }
 
 /// The result of sending a call to one server.

@@ -7,8 +7,6 @@ use reqwest::StatusCode;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use crate::client::older_nodes;
-
 /// Reads an error response. A body in another format results in a problem with only the status.
 pub(super) fn read(status: StatusCode, body: &Value) -> Problem {
     let mut problem = Problem::deserialize(body).unwrap_or_default();
@@ -55,12 +53,6 @@ impl fmt::Display for Shown<'_> {
             write!(
                 f,
                 "\n  set RAFTGATE_TOKEN or --token to a valid token, or use --cert and --key"
-            )?;
-        }
-        if older_nodes::may_be_too_old(problem) {
-            write!(
-                f,
-                "\n  the node may be older than this command; `cluster status` shows its version"
             )?;
         }
         match problem.outcome {

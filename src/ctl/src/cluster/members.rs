@@ -54,7 +54,7 @@ pub(crate) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
         ClusterCommand::Demote { id } => set_role(client, id, MemberRole::Learner).await?,
         ClusterCommand::Remove { id, yes } => {
             let status: ClusterStatus = client.get("/v1/cluster").await?;
-            // An older node has no such call.
+            // The removal must also work if the status cannot be gathered.
             let problems = client
                 .get::<Status>("/v1/status")
                 .await
@@ -71,6 +71,7 @@ pub(crate) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
             }
         }
         ClusterCommand::RaiseFeatureLevel { level } => {
+            let level = level.unwrap_or(FEATURE_LEVEL_MAX);
             let request = RaiseFeatureLevel { level };
             let FeatureLevel { feature_level } = client
                 .change(Method::POST, "/v1/cluster/feature-level", &request)
@@ -229,7 +230,7 @@ fn level_line(level: u32) -> String {
     match level < FEATURE_LEVEL_MAX {
         true => format!(
             "feature level {level}; if all nodes run this version, `raftgate cluster \
-             raise-feature-level {FEATURE_LEVEL_MAX}` enables its features"
+             raise-feature-level` enables its features"
         ),
         false => format!("feature level {level}"),
     }

@@ -70,7 +70,6 @@ pub(crate) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow:
             .follow(client, checked, response, trial)
             .await;
     }
-    // Older nodes do not report "deleted" in their results.
     for (kind, name) in &keys {
         out(format!("{kind} {name} {}", styled(GOOD, "deleted")));
     }

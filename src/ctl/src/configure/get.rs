@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::arguments::Output;
-use crate::client::{Client, is_unknown_call};
+use crate::client::Client;
 use crate::configure::certificate_states::print_states;
 use crate::configure::endpoint::print_endpoints;
 use crate::configure::ports::print_ports;
@@ -131,11 +131,7 @@ pub(crate) async fn get_all(client: &Client, local: bool, output: Output) -> any
                 }
                 pages.page(items, |item| row(kind, item))
             };
-            match each_page(client, kind, local, print).await {
-                // A cluster cannot have resources of a kind that one of its nodes does not know.
-                Err(error) if kind != Kind::Route && is_unknown_call(&error) => {}
-                printed => printed?,
-            }
+            each_page(client, kind, local, print).await?;
         }
         if output == Output::Table && last.is_none() {
             out("no resources");

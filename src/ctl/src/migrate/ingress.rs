@@ -8,7 +8,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, bail};
-use itertools::Itertools as _;
 use raftgate_api::documents::{Form, ResourceLocation, Sink, read_json, read_yaml};
 use raftgate_ingress::check::{self, DIFFERENCES, Options, Report};
 use raftgate_ingress::{Finding, MoveEffect};
@@ -119,19 +118,6 @@ fn print(report: &Report) {
         &["DEFAULT", "INGRESS-NGINX", "RAFTGATE"],
         &DIFFERENCES.map(|it| it.map(str::to_owned).into()),
     );
-    if !report.moves.is_empty() {
-        out(
-            "\nIf raftgate 0.3.0 serves these Ingresses today, an upgrade moves some of their \
-             requests:",
-        );
-    }
-    for (rule, ingresses) in &report.moves {
-        out(format!(
-            "  {}.\n    Affected: {}",
-            rule.describe(),
-            ingresses.iter().join(", ")
-        ));
-    }
     if !report.missing.is_empty() {
         out(format!(
             "\nNot checked, because the input lacks them: {}",
@@ -177,10 +163,6 @@ pub fn run(IngressCommand::Check(arguments): &IngressCommand) -> anyhow::Result<
     let skipped = report.skipped.iter().map(|([kind, namespace, name], reason)| {
         json!({"kind": kind, "namespace": namespace, "name": name, "reason": reason})
     });
-    let moves = report
-        .moves
-        .iter()
-        .map(|(rule, it)| json!({"rule": rule.describe(), "ingresses": it}));
     let document = json!({
         "items": items.collect::<Value>(),
         "skipped": skipped.collect::<Value>(),
@@ -188,7 +170,6 @@ pub fn run(IngressCommand::Check(arguments): &IngressCommand) -> anyhow::Result<
         "counts": {"unchanged": unchanged, "differs": differs, "refused": refused},
         "defaults": DIFFERENCES.map(|[subject, nginx, raftgate]| json!({"subject": subject,
             "ingressNginx": nginx, "raftgate": raftgate})),
-        "upgrade": moves.collect::<Value>(),
     });
     if print_or_parse::<Value>(document, arguments.output)?.is_some() {
         print(&report);

@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use itertools::Itertools as _;
-use raftgate_api::findings::RELATED_MAX;
+use raftgate_api::findings::{RELATED_MAX, Rendered};
 use raftgate_api::{Alert, NodeStatus, Status, Stretch};
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -10,7 +10,6 @@ use serde_json::Value;
 use super::{FIGURE_HEADINGS, figure_cells, printable, warn_missing};
 use crate::arguments::Output;
 use crate::client::Client;
-use crate::client::older_nodes;
 use crate::output::print::{
     BAD, DIM, GOOD, STRONG, WARN, or_dash, out, print_or_parse, styled, table, warning,
 };
@@ -35,7 +34,7 @@ pub(crate) async fn run(
         .filter(|problem| notices && problem.is_notice())
         .count();
     match status.problem_count.saturating_sub(recovering) + noticed {
-        count @ 1.. if checks && (count == 1 || older_nodes::problems(&status).len() == 1) => {
+        count @ 1.. if checks && (count == 1 || problems(&status).count() == 1) => {
             bail!("the cluster has a problem")
         }
         count @ 2.. if checks => bail!("the cluster has {count} problems"),
@@ -118,8 +117,14 @@ fn print_summary(status: &Status) {
     }
 }
 
+/// Returns the problems of a cluster, with one for each cause.
+fn problems(status: &Status) -> impl Iterator<Item = &Rendered> {
+    let findings = status.findings.iter();
+    findings.filter(|finding| finding.alert.is_some())
+}
+
 fn print_problems(status: &Status) {
-    for mut problem in older_nodes::problems(status) {
+    for mut problem in problems(status).cloned() {
         let related = std::mem::take(&mut problem.related);
         let count = problem.count;
         print_problem(&problem.into());

@@ -3,22 +3,20 @@
 use raftgate_api::findings::{Class, Code, Rendered};
 use raftgate_api::{Advice, WriteResult};
 
-use crate::client::older_nodes;
 use crate::observe::printable;
 use crate::output::print::{WARN, note, styled};
 
-/// Returns the class of a finding, unless it is from another version.
+/// Returns the class of a finding, unless it is from a later version.
 pub(crate) fn class_of(finding: &Rendered) -> Option<Class> {
     Some(Code::named(&finding.code)?.class)
 }
 
 /// Returns true for a lost or unchecked guard, and for a later version's code, which may be one.
 pub(crate) fn may_lose_guard(finding: &Rendered) -> bool {
-    !finding.code.is_empty()
-        && matches!(
-            class_of(finding),
-            None | Some(Class::Loss | Class::Unchecked)
-        )
+    matches!(
+        class_of(finding),
+        None | Some(Class::Loss | Class::Unchecked)
+    )
 }
 
 /// Returns a finding's message with its code, and says whether a warning fails `--strict`.
@@ -33,7 +31,6 @@ pub(crate) fn message(finding: &Rendered) -> String {
     };
     printable(&match Advice::of(finding) {
         Some(advice) => advice.to_string(),
-        None if code.is_empty() => text.clone(),
         None if finding.fails_strict => format!("{text}{more} [{code}; fails --strict]"),
         None if class_of(finding) == Some(Class::Loss) => format!("{text}{more} [{code}]"),
         None if finding.level == "warning" => format!("{text}{more} [{code}; passes --strict]"),
@@ -55,17 +52,23 @@ pub(crate) fn messages(
     response: &WriteResult,
     is_wanted: impl Fn(&&Rendered) -> bool,
 ) -> Vec<String> {
-    older_nodes::findings(response)
+    response
+        .findings
         .iter()
         .filter(is_wanted)
         .map(message)
         .collect()
 }
 
+/// Returns true if a finding of this response needs a confirmation. A later version may have codes
+/// that this one lacks.
+pub(crate) fn is_risk(response: &WriteResult, finding: &Rendered) -> bool {
+    class_of(finding).map_or(response.risks.contains(&finding.text), |class| {
+        class == Class::Risk
+    })
+}
+
 /// Prints the findings of a write.
 pub(crate) fn print_findings(response: &WriteResult) {
-    older_nodes::findings(response)
-        .iter()
-        .map(line)
-        .for_each(note);
+    response.findings.iter().map(line).for_each(note);
 }

@@ -3,7 +3,7 @@
 
 use http::Uri;
 use raftgate_model::managed::FilterType;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::valid_rule;
 
@@ -13,8 +13,6 @@ pub(crate) struct Redirect {
     /// The target, with placeholders.
     pub(crate) url: String,
     pub(crate) status: u32,
-    /// The closest `requestRedirect` without `url`, for a cluster whose feature level lacks that field.
-    pub(crate) older: Option<Value>,
 }
 
 /// Returns the placeholder for a variable that describes the request.
@@ -131,51 +129,17 @@ pub(crate) fn rewrite_redirect(target: &str) -> Result<Redirect, String> {
         None if target.contains('?') => (target, "{&query}"),
         None => (target, "{?query}"),
     };
-    checked(with_placeholders(target, |_| None)? + query, 302, None)
+    checked(with_placeholders(target, |_| None)? + query, 302)
 }
 
 /// Returns the redirect to a path or a URL.
 pub(super) fn redirect(target: &str, status: u32) -> Result<Redirect, String> {
-    checked(
-        with_placeholders(target, |_| None)?,
-        status,
-        without_url(target, status).ok(),
-    )
+    checked(with_placeholders(target, |_| None)?, status)
 }
 
-fn checked(url: String, status: u32, older: Option<Value>) -> Result<Redirect, String> {
+fn checked(url: String, status: u32) -> Result<Redirect, String> {
     valid_rule(
         json!({"filters": [FilterType::RequestRedirect.with(json!({"url": url, "statusCode": status}))]}),
     )?;
-    Ok(Redirect { url, status, older })
-}
-
-/// Returns a `requestRedirect` that keeps the query. The target's path may be `$request_uri`.
-fn without_url(target: &str, status: u32) -> Result<Value, String> {
-    if target.contains(['?', '#']) {
-        return Err("has a query or a fragment".to_owned());
-    }
-    let mut redirect = json!({"statusCode": status});
-    let origin = target.strip_suffix("$request_uri");
-    let path = if target.starts_with('/') {
-        substitute(target, |_| None)?
-    } else {
-        let url = absolute(origin.unwrap_or(target))?;
-        redirect["scheme"] = url.scheme_str().into();
-        redirect["hostname"] = url.host().into();
-        if let Some(port) = url.port_u16() {
-            redirect["port"] = port.into();
-        }
-        url.path().to_owned()
-    };
-    match origin {
-        None => redirect["path"] = json!({"type": "ReplaceFullPath", "replaceFullPath": path}),
-        Some(_) if path == "/" => {}
-        Some(_) => {
-            return Err("has both a path and $request_uri, which is not supported".to_owned());
-        }
-    }
-    let mut rule =
-        valid_rule(json!({"filters": [{"type": "RequestRedirect", "requestRedirect": redirect}]}))?;
-    Ok(rule["filters"][0]["requestRedirect"].take())
+    Ok(Redirect { url, status })
 }

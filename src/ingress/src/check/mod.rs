@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use itertools::Itertools as _;
 use raftgate_model::Name;
-use raftgate_model::limits::{FEATURE_LEVEL_MAX, NGINX_LEVEL};
 use raftgate_model::managed::{Budget, ManagedBy};
 use raftgate_model::spec::IngressSettings;
 use serde_json::Value;
@@ -21,9 +20,9 @@ use thiserror::Error;
 
 pub(crate) use self::objects::Given;
 use self::objects::{Key, key_of, texts};
-pub use self::review::{DIFFERENCES, Move};
+pub use self::review::DIFFERENCES;
 
-use crate::{Context, Finding, Ingress, Ingresses, MoveEffect, plan_host};
+use crate::{Context, Finding, Ingress, Ingresses, plan_host};
 
 const VERSION: &str = "networking.k8s.io/v1";
 
@@ -57,8 +56,6 @@ pub struct Report {
     pub findings: BTreeMap<Key, BTreeSet<Finding>>,
     /// The objects that were not used, each with the reason.
     pub skipped: Vec<(Key, String)>,
-    /// The Ingresses whose requests version 0.3.0 routed differently, as `NAMESPACE/NAME`.
-    pub moves: BTreeMap<Move, BTreeSet<String>>,
     /// The kinds of objects that the input lacks, although they can change the result.
     pub missing: Vec<&'static str>,
 }
@@ -85,10 +82,6 @@ impl Report {
             &[&owner.kind, &owner.namespace, &owner.name].map(String::clone),
             [finding],
         );
-    }
-
-    fn note_move(&mut self, rule: Move, ingress: &Ingress) {
-        self.moves.entry(rule).or_default().insert(ingress.label());
     }
 
     /// Returns the Ingresses of the wanted class.
@@ -225,7 +218,7 @@ pub fn check(objects: &[Value], options: &Options<'_>) -> Result<Report, CheckEr
             .set(&key[1], &key[2], Some(ingress));
     }
     for all in classes.values() {
-        check_class(all, &mut given, options.discovery, &settings, &mut report);
+        check_class(all, &given, options.discovery, &settings, &mut report);
     }
     Ok(report)
 }
@@ -233,28 +226,13 @@ pub fn check(objects: &[Value], options: &Options<'_>) -> Result<Report, CheckEr
 /// Plans the Ingresses of one class, and notes the findings that concern several of them.
 fn check_class(
     all: &Ingresses,
-    given: &mut Given<'_>,
+    given: &Given<'_>,
     discovery: &Name,
     settings: &IngressSettings,
     report: &mut Report,
 ) {
-    let mut plan = |level| {
-        given.feature_level = level;
-        plan_all(discovery, settings, given, all)
-    };
-    let (before, now) = (plan(NGINX_LEVEL - 1), plan(FEATURE_LEVEL_MAX));
-    let remaining = BTreeSet::from_iter(
-        now.iter()
-            .map(|(ingress, finding)| (ingress.label(), finding)),
-    );
-    for (ingress, finding) in &before {
-        if finding.verdict != MoveEffect::Unchanged
-            && !remaining.contains(&(ingress.label(), finding))
-        {
-            report.note_move(Move::Supported, ingress);
-        }
-    }
-    now.into_iter()
+    plan_all(discovery, settings, given, all)
+        .into_iter()
         .for_each(|(ingress, finding)| report.note_for(ingress, finding));
     all.hosts()
         .for_each(|host| review::of_host(host, all, settings, report));

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use raftgate_model::ResourceKey;
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use serde_json::Value;
 
 use super::{config_map, flags};
@@ -22,7 +21,6 @@ pub(crate) struct Given<'a> {
     /// The workloads that run ingress-nginx, each with its flags.
     pub(super) controllers: Vec<(&'a Value, BTreeMap<&'a str, &'a str>)>,
     pub(super) default_class: Option<&'a str>,
-    pub(crate) feature_level: u32,
     /// The Services and Secrets.
     others: BTreeMap<Key, &'a Value>,
     /// The kinds and namespaces of `others`. The input is assumed to have all such objects.
@@ -68,10 +66,7 @@ pub(super) fn texts(object: &Value) -> BTreeMap<String, String> {
 impl<'a> Given<'a> {
     /// Sorts `objects`, and adds those without a use to `skipped`.
     pub(crate) fn new(objects: &'a [Value], skipped: &mut Vec<(Key, String)>) -> Given<'a> {
-        let mut given = Given {
-            feature_level: FEATURE_LEVEL_MAX,
-            ..Given::default()
-        };
+        let mut given = Given { ..Given::default() };
         for object in objects {
             let key = key_of(object);
             match key[0].as_str() {
@@ -155,9 +150,5 @@ impl Cluster for Given<'_> {
 
     fn is_free(&self, _: &ResourceKey) -> bool {
         true
-    }
-
-    fn feature_level(&self) -> u32 {
-        self.feature_level
     }
 }

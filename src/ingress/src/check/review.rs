@@ -1,18 +1,14 @@
-//! The differences that need no Event, and the rules that have changed since version 0.3.0.
+//! The differences that need no Event.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use ipnet::IpNet;
 use itertools::Itertools as _;
-use raftgate_model::hostname::wildcard_of;
 use raftgate_model::spec::IngressSettings;
 
 use super::Report;
-use crate::annotations::{AuthTarget, PREFIX, Refusal, Side};
+use crate::annotations::{PREFIX, Side};
 use crate::locations::{self, Location, Role, Written};
 use crate::object::PathType;
-use crate::rules::cookie_path;
-use crate::server::passed_root;
 use crate::{Finding, Ingress, Ingresses};
 
 /// The defaults that differ for all Ingresses: the subject, ingress-nginx's behaviour, and ours.
@@ -63,76 +59,6 @@ pub const DIFFERENCES: [[&str; 3]; 12] = [
     ],
 ];
 
-/// A rule by which requests go elsewhere than in version 0.3.0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(missing_docs, reason = "`describe` explains each")]
-pub enum Move {
-    Order,
-    Prefix,
-    Root,
-    SameSecond,
-    AddedSlash,
-    Redirect,
-    Https,
-    Canary,
-    Cookie,
-    Timeout,
-    Passthrough,
-    Spelling,
-    Supported,
-}
-
-impl Move {
-    /// Returns the new rule.
-    pub fn describe(self) -> &'static str {
-        match self {
-            Move::Order => {
-                "If two matching regular expressions are equally long, the one that sorts last wins"
-            }
-            Move::Prefix => {
-                "An ImplementationSpecific path such as /app no longer matches /app.php, unless it \
-                 is guarded and `keepGuardedPrefixes` is on"
-            }
-            Move::Root => {
-                "The oldest Ingress of a host handles the requests that match none of the host's \
-                 paths"
-            }
-            Move::SameSecond => {
-                "If two Ingresses were created in the same second, the one whose name sorts last \
-                 counts as the older"
-            }
-            Move::AddedSlash => {
-                "If there is a path such as /app/ but no /app, a request for /app is redirected to \
-                 /app/"
-            }
-            Move::Redirect => {
-                "A redirect drops the request's query, and `app-root` takes precedence over an \
-                 Exact path /"
-            }
-            Move::Https => "The redirect to HTTPS removes a trailing slash",
-            Move::Canary => {
-                "A canary applies to every path with the same main Service, and gets no requests \
-                 without a ready pod"
-            }
-            Move::Cookie => "The Path of an affinity cookie is the path of its Ingress rule",
-            Move::Timeout => {
-                "Setting only `proxy-send-timeout` no longer shortens the timeout for reading"
-            }
-            Move::Passthrough => {
-                "`ssl-passthrough` applies only to the oldest Ingress of a host, and only if the \
-                 path / has a backend"
-            }
-            Move::Spelling => {
-                "Another spelling of a guarded path, such as /Admin for /admin, is now served if \
-                 the two spellings reach different Services"
-            }
-            Move::Supported => {
-                "Annotations and password hashes that were refused or ignored now take effect"
-            }
-        }
-    }
-}
-
 /// Reviews the annotations of one Ingress.
 pub(super) fn of_ingress(
     ingress: &Ingress,
@@ -141,39 +67,6 @@ pub(super) fn of_ingress(
 ) {
     let options = &ingress.options;
     let value = |name: &str| annotations.get(&format!("{PREFIX}{name}"));
-    let has_snippet = ["auth", "configuration", "server"]
-        .iter()
-        .any(|it| value(&format!("{it}-snippet")).is_some_and(|it| !it.trim().is_empty()));
-    let lists = ["whitelist", "allowlist", "denylist"]
-        .into_iter()
-        .filter_map(|it| value(&format!("{it}-source-range")));
-    let mut networks = lists
-        .flat_map(|it| it.split(','))
-        .filter_map(|it| it.trim().parse::<IpNet>().ok());
-    let has_host_bits = networks.any(|it| it != it.trunc());
-    let target = options.guards.external.as_ref().map(|it| &it.target);
-    let has_short_name = matches!(target, Some(AuthTarget::Host(host, port)) if *port !=
-        443 && host.matches('.').count() == 1);
-    let is_supported = options.refusal == Refusal::None
-        && options.canary.is_none()
-        && (has_snippet || options.redirects_www || has_host_bits || has_short_name);
-    let drops_query = options
-        .redirect
-        .as_ref()
-        .is_some_and(|it| it.older.is_some() && !it.url.contains("{uri}"));
-    let sends_briefly = value("proxy-send-timeout").is_some()
-        && !options.rule.contains_key("timeouts")
-        && options.canary.is_none();
-    let rules = [
-        (Move::Supported, is_supported),
-        (Move::Redirect, drops_query || options.app_root.is_some()),
-        (Move::Canary, options.canary.is_some()),
-        (Move::Timeout, sends_briefly),
-    ];
-    rules
-        .into_iter()
-        .filter(|(_, applies)| *applies)
-        .for_each(|(rule, _)| report.note_move(rule, ingress));
     if options.rule.contains_key("sessionPersistence") || value("upstream-hash-by").is_some() {
         report.note_for(
             ingress,
@@ -225,17 +118,14 @@ pub(super) fn of_host(
     let mut guarded = locations::guarded_prefixes(host, &ingresses, &written);
     guarded.retain(|_| settings.keeps_guarded_prefixes);
     let found = locations::locations(&written, &guarded);
-    let is_plain = !locations::has_expressions(&written);
-    let has_tls = ingresses.iter().any(|it| it.has_tls());
-    let kept = BTreeSet::from_iter(guarded.iter().map(|(_, it)| it.path.as_str()));
-    for location @ Location {
+    for Location {
         ingress,
         path,
         role,
         ..
     } in &found
     {
-        let (text, options) = (path.path.as_str(), &ingress.options);
+        let text = path.path.as_str();
         if matches!(role, Role::Extends(_)) && path.path_type != PathType::Prefix {
             let message = format!(
                 "{host}{text} also guards and serves paths such as {text}.php; set \
@@ -243,144 +133,8 @@ pub(super) fn of_host(
             );
             report.note_for(ingress, Finding::differs(message));
         }
-        let was_open_ended = path.path_type == PathType::ImplementationSpecific
-            && !text.ends_with('/')
-            && !path.is_challenge();
-        let rules = [
-            (
-                Move::Prefix,
-                is_plain && was_open_ended && !kept.contains(text),
-            ),
-            (
-                Move::Canary,
-                path.service()
-                    .is_some_and(|it| all.canary(&ingress.owner.namespace, it).is_some()),
-            ),
-            (Move::AddedSlash, matches!(role, Role::AddsSlash)),
-            (
-                Move::Https,
-                options.redirects_http(has_tls)
-                    && !options.keeps_last_slash
-                    && options.redirect.is_none(),
-            ),
-            (
-                Move::Cookie,
-                options.rule.get("sessionPersistence").is_some_and(|it| {
-                    it["cookie"]["path"].is_null() && cookie_path(location) != "/"
-                }),
-            ),
-        ];
-        rules
-            .into_iter()
-            .filter(|(_, applies)| *applies)
-            .for_each(|(rule, _)| report.note_move(rule, ingress));
     }
-    if !is_plain {
-        order(&found, report);
-    }
-    if settings.allows_passthrough && passed_root(&ingresses, &found).is_none() {
-        let marked = ingresses
-            .iter()
-            .filter(|it| it.options.asks_for_passthrough);
-        marked.for_each(|it| report.note_move(Move::Passthrough, it));
-    }
-    root(host, all, &ingresses, &written, report);
-    same_second(host, &ingresses, &written, report);
     spellings(host, &written, report);
-}
-
-/// Notes the expressions of equal length that may match the same path.
-fn order(found: &[Location<'_>], report: &mut Report) {
-    let starts = found.iter().filter_map(|it| {
-        Some((
-            it.path.path.len(),
-            it.condition.literal_start()?,
-            it.ingress,
-        ))
-    });
-    let starts = starts.sorted_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
-    // In this order, a start is followed by all that it is a prefix of.
-    let mut widest: Option<(usize, String, &Ingress)> = None;
-    for (length, start, ingress) in starts {
-        match widest
-            .as_ref()
-            .filter(|it| it.0 == length && start.starts_with(&it.1))
-        {
-            Some((.., other)) => [ingress, other]
-                .into_iter()
-                .for_each(|it| report.note_move(Move::Order, it)),
-            None => widest = Some((length, start, ingress)),
-        }
-    }
-}
-
-/// Notes the Ingresses that gain or lose the paths that no rule lists.
-fn root(
-    host: &str,
-    all: &Ingresses,
-    ingresses: &[&Ingress],
-    written: &[Written<'_>],
-    report: &mut Report,
-) {
-    let Some((oldest, path)) = written
-        .iter()
-        .find(|(_, it)| it.key() == ("/", false))
-        .filter(|_| !host.is_empty())
-    else {
-        return;
-    };
-    let exact = written
-        .iter()
-        .find(|(_, it)| it.key() == ("/", true))
-        .filter(|_| locations::has_expressions(written));
-    let mut affected = Vec::from_iter(exact.map(|(it, _)| *it));
-    if path.is_default {
-        let options = &oldest.options;
-        let younger = ingresses.iter().filter(|it| it.root.backend.is_some());
-        let wider = wildcard_of(host)
-            .into_iter()
-            .chain([String::new()])
-            .filter(|it| it != host);
-        let losers = younger
-            .copied()
-            .chain(wider.flat_map(|it| all.of_host(&it)));
-        affected.extend(losers.filter(|_| path.backend.is_none()));
-        let has_effect = match path.backend {
-            Some(_) => options.rewrite_target.is_some(),
-            None => !options.is_plain(),
-        };
-        if has_effect || !affected.is_empty() {
-            affected.push(oldest);
-        }
-    }
-    affected
-        .into_iter()
-        .for_each(|it| report.note_move(Move::Root, it));
-}
-
-/// Notes the Ingresses whose conflict is decided by their names.
-fn same_second(host: &str, ingresses: &[&Ingress], written: &[Written<'_>], report: &mut Report) {
-    let winners = BTreeMap::from_iter(
-        written
-            .iter()
-            .map(|(ingress, path)| (path.key(), (*ingress, path.is_default))),
-    );
-    let defaults = ingresses
-        .iter()
-        .filter(|it| it.root.backend.is_some())
-        .map(|it| (*it, &it.root));
-    for (ingress, path) in locations::main_paths(host, ingresses).chain(defaults) {
-        let winner = winners
-            .get(&path.key())
-            .filter(|(_, is_default)| *is_default == path.is_default);
-        if let Some((winner, _)) = winner.filter(|(it, _)| {
-            it.owner != ingress.owner && it.owner.created_at == ingress.owner.created_at
-        }) {
-            [ingress, winner]
-                .into_iter()
-                .for_each(|it| report.note_move(Move::SameSecond, it));
-        }
-    }
 }
 
 /// Notes the guarded paths whose other spellings reach another Ingress in ingress-nginx.
@@ -406,12 +160,6 @@ fn spellings(host: &str, written: &[Written<'_>], report: &mut Report) {
                 path.path
             );
             report.note_for(ingress, Finding::differs(text));
-        }
-        if users
-            .iter()
-            .any(|(service, labels)| Some(*service) != own && labels.iter().any(|it| is_other(&it)))
-        {
-            report.note_move(Move::Spelling, ingress);
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Tests the verdict on each annotation, and that only a refused Ingress responds with 500.
 
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use serde_json::{Value, json};
 
 use super::world::{World, ingress};
@@ -136,12 +135,7 @@ fn annotations_get_their_verdicts() {
         let pairs = annotations.split(" & ").filter_map(|it| it.split_once('='));
         let mut fields = Value::from_iter(pairs);
         fields["paths"] = json!(["Prefix /admin web"]);
-        let world = World::new(
-            &[ingress("web", 0, &fields)],
-            &settings,
-            FEATURE_LEVEL_MAX,
-            usize::MAX,
-        );
+        let world = World::new(&[ingress("web", 0, &fields)], &settings, usize::MAX);
         let findings = &world.findings["web"];
         assert_eq!(
             findings.last().map_or(Unchanged, |it| it.verdict),

@@ -5,7 +5,7 @@
 //! | `Ingress NAME: {…}` | Adds or replaces an Ingress, one second after the previous one. See [`ingress`]. |
 //! | `Service NAME: SPEC`, `Secret NAME: ENTRIES` | Adds or replaces an object in the namespace `shop`. `PEM` stands for a certificate. |
 //! | `object: {…}` | Adds or replaces an object as it is written. |
-//! | `settings: {…}`, `level: N` | Changes the controller's settings, or the feature level. |
+//! | `settings: {…}` | Changes the controller's settings. |
 //! | `room: N` | Limits the regular expressions of each Ingress on each host. |
 //! | `SUBJECT == TEXT` | Checks that a subject is exactly the text. An empty subject is `none`. |
 //! | `SUBJECT => TEXT` | Checks that it contains the text. `none` and a request's result are always exact. |
@@ -19,14 +19,13 @@
 //! | `resource KIND NAME POINTER` | The JSON of a resource without `managedBy`, or `absent`. The pointer is optional. |
 //! | `certificates` | The Secret that each host has selected. |
 //! | `check NAME` | The findings of `ingress check` for an object. |
-//! | `moves`, `skipped`, `missing` | The other parts of that report. |
+//! | `skipped`, `missing` | The other parts of that report. |
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
 use itertools::Itertools as _;
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -51,7 +50,6 @@ lLfYAiBuScsaJOE4Va9gTe1Clnfjz+qHvlAtrZwM+bttKpj/Ug==
 struct Case {
     objects: Vec<Value>,
     settings: Value,
-    level: u32,
     room: usize,
     /// The translation, if no step has changed its inputs.
     world: Option<World>,
@@ -84,7 +82,6 @@ impl Case {
     fn change(&mut self, key: &str, value: &Value) {
         self.world = None;
         let object = match key.split_once(' ').unwrap_or((key, "")) {
-            ("level", _) => return self.level = u32::deserialize(value).unwrap(),
             ("room", _) => return self.room = usize::deserialize(value).unwrap(),
             ("settings", _) => return self.settings.clone_from(value),
             ("object", _) => value.clone(),
@@ -120,12 +117,6 @@ impl Case {
                 let mut all = report().findings.into_iter();
                 findings(&all.find(|(key, _)| key[2] == name).unwrap().1)
             }
-            ["moves"] => {
-                let all = report().moves.into_iter();
-                let texts =
-                    all.map(|(rule, labels)| format!("{rule:?}({})", labels.iter().join(" ")));
-                texts.format(" ").to_string().replace("shop/", "")
-            }
             ["skipped"] => {
                 let all = report().skipped.into_iter();
                 all.map(|(key, reason)| format!("{} ({reason})", key.join("/")))
@@ -137,7 +128,7 @@ impl Case {
     }
 
     fn describe_translation(&mut self, subject: &[&str]) -> String {
-        let translate = || World::new(&self.objects, &self.settings, self.level, self.room);
+        let translate = || World::new(&self.objects, &self.settings, self.room);
         let world = self.world.get_or_insert_with(translate);
         match *subject {
             ["event", name] => findings(&world.findings[name]),
@@ -177,7 +168,6 @@ fn run(steps: &[Value]) -> Vec<String> {
     let mut case = Case {
         objects: Vec::new(),
         settings: json!({}),
-        level: FEATURE_LEVEL_MAX,
         room: usize::MAX,
         world: None,
     };

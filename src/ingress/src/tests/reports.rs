@@ -4,7 +4,7 @@ use itertools::Itertools as _;
 use serde_json::{Value, json};
 
 use super::world::{checked, ingress, report};
-use crate::check::{Move, Report};
+use crate::check::Report;
 
 /// Returns the findings of the object `name`, each with its verdict.
 fn findings(report: &Report, name: &str) -> String {
@@ -149,95 +149,6 @@ fn an_ingress_with_a_deliberate_difference_is_not_unchanged() {
         assert!(
             text.contains(expected) && text.is_empty() == expected.is_empty(),
             "{text}"
-        );
-    }
-}
-
-#[test]
-fn each_rule_that_moves_requests_names_its_ingresses() {
-    let root = || json!({"paths": ["Prefix / a"]});
-    for (first, second, expected) in [
-        (root(), json!({"paths": ["Prefix /b b"]}), None),
-        (
-            json!({"paths": ["Specific /(.*) a"], "use-regex": true}),
-            json!({"paths": ["Prefix /logs a"]}),
-            Some((Move::Order, "a b")),
-        ),
-        (
-            root(),
-            json!({"paths": ["Specific /b b"]}),
-            Some((Move::Prefix, "b")),
-        ),
-        (
-            json!({"paths": ["Prefix /a a"]}),
-            json!({"default": "b"}),
-            Some((Move::Root, "a b")),
-        ),
-        (
-            json!({"paths": ["Prefix /a a"]}),
-            json!({"host": "*.test", "paths": ["Prefix / b"]}),
-            Some((Move::Root, "a b")),
-        ),
-        (
-            root(),
-            json!({"second": 0, "paths": ["Prefix / b"]}),
-            Some((Move::SameSecond, "a b")),
-        ),
-        (
-            root(),
-            json!({"paths": ["Prefix /b/ b"]}),
-            Some((Move::AddedSlash, "b")),
-        ),
-        (
-            root(),
-            json!({"paths": ["Prefix /b b"], "permanent-redirect": "https://new.test"}),
-            Some((Move::Redirect, "b")),
-        ),
-        (
-            root(),
-            json!({"paths": ["Prefix /b b"], "force-ssl-redirect": true}),
-            Some((Move::Https, "b")),
-        ),
-        (
-            root(),
-            json!({"paths": ["Prefix / b"], "canary": true}),
-            Some((Move::Canary, "a b")),
-        ),
-        (
-            root(),
-            json!({"paths": ["Prefix /b b"], "affinity": "cookie"}),
-            Some((Move::Cookie, "b")),
-        ),
-        (
-            root(),
-            json!({"paths": ["Prefix /b b"], "proxy-send-timeout": 5}),
-            Some((Move::Timeout, "b")),
-        ),
-        (
-            root(),
-            json!({"paths": ["Prefix /b b"], "denylist-source-range": "::1"}),
-            Some((Move::Spelling, "b")),
-        ),
-        (
-            root(),
-            json!({"paths": ["Prefix /b b"], "rewrite-target": "https://new.test"}),
-            Some((Move::Supported, "b")),
-        ),
-    ] {
-        let moves = report(
-            &[ingress("a", 0, &first), ingress("b", 1, &second)],
-            &json!({}),
-        )
-        .moves;
-        let moves = Vec::from_iter(
-            moves
-                .into_iter()
-                .map(|(rule, all)| (rule, all.iter().join(" ").replace("shop/", ""))),
-        );
-        assert_eq!(
-            moves,
-            Vec::from_iter(expected.map(|(rule, all)| (rule, all.to_owned()))),
-            "{second}"
         );
     }
 }

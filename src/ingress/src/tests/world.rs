@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use itertools::Itertools as _;
+use raftgate_model::limits::{FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN};
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::redirect::ClientOrigin;
 use raftgate_model::spec::{Filter, IngressSettings, canonical, parse_kubernetes};
@@ -94,10 +95,9 @@ pub(super) struct World {
 
 impl World {
     /// Translates `objects`. Each Ingress may have `room` expressions on each host.
-    pub(super) fn new(objects: &[Value], own: &Value, level: u32, room: usize) -> World {
+    pub(super) fn new(objects: &[Value], own: &Value, room: usize) -> World {
         let (discovery, settings) = (&Name::new("k8s").unwrap(), &settings(own));
-        let mut cluster = Given::new(objects, &mut Vec::new());
-        cluster.feature_level = level;
+        let cluster = Given::new(objects, &mut Vec::new());
         let mut all = Ingresses::default();
         let mut findings = BTreeMap::new();
         let mut hosts = BTreeSet::new();
@@ -144,7 +144,7 @@ impl World {
         let put = |(key, spec): (&ResourceKey, &Value)| {
             let spec = canonical(spec).unwrap();
             assert!(
-                raftgate_model::schema::walk::feature_level(key.kind, &spec) <= level,
+                raftgate_model::schema::walk::feature_level(key.kind, &spec) <= FEATURE_LEVEL_MIN,
                 "{key}"
             );
             Operation::Put {
@@ -158,7 +158,7 @@ impl World {
         };
         let mut state = State::default();
         for body in [
-            CommandBody::RaiseFeatureLevel(level),
+            CommandBody::RaiseFeatureLevel(FEATURE_LEVEL_MAX),
             CommandBody::Transaction(transaction),
         ] {
             state.apply(&Command {

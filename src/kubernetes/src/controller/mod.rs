@@ -200,7 +200,9 @@ impl Controller {
 
     /// Translates what has changed, once all kinds are listed.
     pub(crate) fn translate(&mut self, store: &Store, state: &State, endpoints: &mut Endpoints) {
-        let Some(leading) = self.leading.as_mut().filter(|_| store.is_complete()) else {
+        // An outdated cluster refuses the resources, so the statuses would claim what is not served.
+        let is_ready = store.is_complete() && !state.is_outdated();
+        let Some(leading) = self.leading.as_mut().filter(|_| is_ready) else {
             return;
         };
         if leading.keys.has_changed().unwrap_or(false) {

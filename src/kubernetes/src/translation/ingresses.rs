@@ -61,10 +61,6 @@ impl Cluster for Reader<'_> {
             .any(|it| it.is_ready())
     }
 
-    fn feature_level(&self) -> u32 {
-        Reader::feature_level(self)
-    }
-
     fn service_fields(
         &self,
         namespace: &str,

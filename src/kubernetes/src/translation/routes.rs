@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgate_model::limits::PLACE_LEVEL;
 use raftgate_model::refusal::{Unserved, pattern_count, routes_of};
 use raftgate_model::{Kind, Name, hostname};
 use serde::Deserialize;
@@ -109,11 +108,7 @@ pub(super) fn translate(
         unserved: None,
     };
     let mut groups = groups(attached.values().copied(), kind);
-    if !lost.is_empty()
-        && kind.is_route()
-        && has_own_policies(reader, route, &read.written)
-        && reader.feature_level() >= PLACE_LEVEL
-    {
+    if !lost.is_empty() && kind.is_route() && has_own_policies(reader, route, &read.written) {
         let parents = lost.iter().map(|(parent, _)| *parent);
         groups.push(detached_group(reader, &route.id, parents, &groups));
     }

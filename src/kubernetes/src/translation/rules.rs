@@ -2,7 +2,6 @@
 //! [refusal](raftgate_model::refusal), so that its requests do not reach a less specific rule.
 
 use raftgate_model::access::change_past_guards;
-use raftgate_model::limits::{CLOUD_LEVEL, NAMESPACE_LEVEL};
 use raftgate_model::managed::{
     Budget, FilterType, InvalidField, ManagedBy, OBJECT_GROUP, RuleConverter, invalid,
 };
@@ -188,13 +187,6 @@ impl Translator<'_, '_> {
 
     /// Translates a rule, and adds the filters for `policies`.
     fn rule(&mut self, mut rule: Value, policies: &[String]) -> Result<Value, InvalidField> {
-        // Older members cannot read 0 attempts. Without `retry`, they repeat only what is safe.
-        if rule["retry"]["attempts"] == 0
-            && self.backends.reader.feature_level() < CLOUD_LEVEL
-            && let Value::Object(fields) = &mut rule
-        {
-            fields.remove("retry");
-        }
         self.missing = None;
         self.convert(&mut rule, "")?;
         let Some(policy) = self.missing.take() else {
@@ -254,11 +246,6 @@ impl Translator<'_, '_> {
     fn external_auth(&mut self, mut settings: Value) -> Result<Option<Name>, InvalidField> {
         let (reader, route) = (self.backends.reader, self.backends.route);
         let unsupported = |problem: &str| invalid("/filters", format!("ExternalAuth {problem}"));
-        if reader.feature_level() < NAMESPACE_LEVEL {
-            return Err(unsupported(&format!(
-                "needs `raftgate cluster raise-feature-level {NAMESPACE_LEVEL}`"
-            )));
-        }
         if settings["protocol"] != "HTTP" {
             return Err(unsupported("supports only the `protocol` HTTP"));
         }

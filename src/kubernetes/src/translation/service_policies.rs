@@ -1,7 +1,6 @@
 //! Finds the settings of a Service's port that come from policies, for all kinds of routes.
 
 use raftgate_model::hostname::without_dot;
-use raftgate_model::limits::FAILOVER_LEVEL;
 use raftgate_model::managed::ObjectType;
 use serde_json::{Map, Value, json};
 
@@ -64,7 +63,7 @@ pub(super) fn of(reader: &Reader<'_>, service: &Object, wanted: &str) -> Checked
     let (policies, fits) = attachments::apply(reader, attached.including(&port.name).iter());
     fields.extend((!policies.is_empty()).then(|| ("policies".to_owned(), json!(policies))));
     let usage = add_backend_policy(reader, service, &sections, &port.name, &mut fields)?;
-    if spec.traffic_distribution.starts_with("Prefer") && reader.feature_level() >= FAILOVER_LEVEL {
+    if spec.traffic_distribution.starts_with("Prefer") {
         let balancing = fields.entry("loadBalancing").or_insert(json!({}));
         if balancing["preferZone"].is_null() && balancing["hashOn"].is_null() {
             balancing["preferZone"] = true.into();

@@ -5,11 +5,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Access, AccessRefusal, Account, AccountDocument, AccountOptions, Token};
-use crate::limits::{
-    ACCESS_EVENTS_MAX, ACCESS_LEVEL, ACCOUNTS_MAX, DOMAINS_LEVEL, SHARES_LEVEL,
-    TOKENS_PER_ACCOUNT_MAX,
-};
+use super::{Access, AccessRefusal, Account, Token};
+use crate::limits::{ACCESS_EVENTS_MAX, ACCOUNTS_MAX, TOKENS_PER_ACCOUNT_MAX};
 use crate::{Command, Digest, Name, Timestamp};
 
 /// The document of the first account.
@@ -33,29 +30,6 @@ pub enum AccessChange {
     AddToken(Token),
     /// Removes the token with this ID.
     RevokeToken(String),
-}
-
-impl AccessChange {
-    /// Returns the feature level that the change requires.
-    pub(crate) fn feature_level(&self) -> u32 {
-        let document = match self {
-            AccessChange::Put { document, .. } => AccountDocument::read(document),
-            _ => None,
-        };
-        match document {
-            Some(own)
-                if own
-                    .spec
-                    .scope
-                    .as_ref()
-                    .is_some_and(super::Scope::takes_free_hosts) =>
-            {
-                DOMAINS_LEVEL
-            }
-            Some(own) if own.options != AccountOptions::default() => SHARES_LEVEL,
-            _ => ACCESS_LEVEL,
-        }
-    }
 }
 
 /// The record of a change that was applied.

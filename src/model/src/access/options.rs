@@ -1,4 +1,4 @@
-//! The fields of an account from feature level 19. They are stored in the account's document, but
+//! The further fields of an account. They are stored in the account's document, but
 //! have their own types, because [`AccountSpec`] and [`Scope`](super::Scope) are released.
 
 use bytes::Bytes;
@@ -78,7 +78,7 @@ impl AccountOptions {
 /// All fields of an account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccountDocument {
-    /// The fields of feature level 15.
+    /// The role and the scope.
     pub spec: AccountSpec,
     /// The later fields.
     pub options: AccountOptions,

@@ -297,7 +297,10 @@ fn every_field_that_teams_write_has_a_rule_or_is_known_to_be_plain_text() {
             let place = format!("{parent}.{}", field.name);
             let is_text = matches!(field.ty.element(), Type::Text(_) | Type::Name | Type::Json);
             let is_listed = PLAIN_TEXT.split_whitespace().any(|known| known == place);
-            if field.reach.is_none() && (field.has_hosts() || (is_text && !is_listed)) {
+            if field.reach.is_none()
+                && (matches!(field.ty.element(), Type::Host | Type::Address)
+                    || (is_text && !is_listed))
+            {
                 undecided.push(place);
             }
             visit(field.name, &field.ty, undecided);

@@ -73,7 +73,7 @@ pub struct KindInfo {
     pub aliases: &'static [&'static str],
     /// The description for users.
     pub doc: &'static str,
-    /// The feature level that introduced the kind.
+    /// The level that introduced the kind, like [`Field::since`](super::schema::Field::since).
     pub since: u32,
     /// The effect of a deletion on the resources that refer to the deleted one, or `None` if no
     /// field refers to this kind.
@@ -275,12 +275,6 @@ impl Kind {
     /// Returns the path segment used in the admin API, such as `routes` or `services`.
     pub fn plural(self) -> &'static str {
         self.info().plural
-    }
-
-    /// Returns the feature level required to write a resource of this kind. An older member would
-    /// store the resource but ignore it when routing.
-    pub fn feature_level(self) -> u32 {
-        self.info().since
     }
 
     /// Returns the names of the fields, at any depth, that contain secrets. To find the secrets in

@@ -8,7 +8,6 @@ use super::route::fields::{WEIGHT, listeners};
 use super::route::parse::{self, SeenInRoute};
 use super::{Declaration, KindInfo, Role, route};
 use crate::Kind;
-use crate::limits::{LISTENERS_LEVEL, UDP_LEVEL};
 use crate::schema::cursor::{self, Cursor};
 use crate::schema::document::Document;
 use crate::schema::report::{FieldError, Parsed, Report};
@@ -23,7 +22,7 @@ pub(super) static TCP_KIND: KindInfo = KindInfo {
     plural: "tcproutes",
     aliases: &["tcp"],
     doc: "The services for the connections of TCP listeners, as in Gateway API's TCPRoute.",
-    since: LISTENERS_LEVEL,
+    since: 0,
     if_deleted: None,
     is_delegable: true,
     columns: &[LISTENERS, route::TARGETS],
@@ -39,7 +38,7 @@ pub(super) static TLS_KIND: KindInfo = KindInfo {
     aliases: &[],
     doc: "The services for the connections of TLS listeners, by server name, as in Gateway API's \
           TLSRoute.",
-    since: LISTENERS_LEVEL,
+    since: 0,
     if_deleted: None,
     is_delegable: true,
     columns: &[route::HOSTNAMES, LISTENERS, route::TARGETS],
@@ -56,7 +55,7 @@ pub(super) static UDP_KIND: KindInfo = KindInfo {
     plural: "udproutes",
     aliases: &["udp"],
     doc: "The services for the flows of UDP listeners, as in Gateway API's UDPRoute.",
-    since: UDP_LEVEL,
+    since: 0,
     if_deleted: None,
     is_delegable: true,
     columns: &[LISTENERS, route::TARGETS],

@@ -4,7 +4,6 @@ use serde_json::{Value, json};
 
 use super::{namespace, namespace_prefix, validated};
 use crate::access::{SCRIPTS, Scope};
-use crate::limits::NAMESPACE_LEVEL;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
@@ -74,7 +73,6 @@ impl Grants {
             Type::object([grants]),
             "Reads RequestPolicies, BackendPolicies and Consumers from Kubernetes.",
         )
-        .since(NAMESPACE_LEVEL)
     }
 
     pub(crate) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Grants> {

@@ -21,7 +21,6 @@ pub use self::grants::{Grants, Rights};
 pub use self::objects::{OBJECT_GROUP, ObjectType, Resolver, SECRET_LABEL, invalid};
 pub use self::rules::RuleConverter;
 pub use crate::kinds::route::parse::filters::FilterType;
-use crate::limits::{KUBERNETES_LEVEL, PLACE_LEVEL};
 use crate::schema::cursor::Object;
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach, Type};
@@ -220,11 +219,6 @@ pub(crate) fn field() -> Field {
         "The Kubernetes object from which the resource is derived. The controller sets it.",
     )
     .reach(Reach::Cluster("the resource would belong to a controller"))
-    .since_if(
-        (|owner| owner.to_json()["detached"] == true, "detached"),
-        PLACE_LEVEL,
-    )
-    .since(KUBERNETES_LEVEL)
 }
 
 pub(crate) fn offers_field() -> Field {
@@ -237,7 +231,6 @@ pub(crate) fn offers_field() -> Field {
     .reach(Reach::Cluster(
         "the routes of Kubernetes could use the resource",
     ))
-    .since(KUBERNETES_LEVEL)
 }
 
 /// Validates `offeredTo`, and returns true if it has an entry.

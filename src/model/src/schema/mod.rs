@@ -84,9 +84,6 @@ pub struct Shape {
     respell: Option<fn(&mut Map<String, Value>)>,
 }
 
-/// A test of a value, and a text that every value that passes contains.
-type ValueTest = (fn(&Document<'_>) -> bool, &'static str);
-
 /// A field of an object.
 #[derive(Debug, Clone)]
 pub struct Field {
@@ -100,16 +97,10 @@ pub struct Field {
     pub default: Option<Document<'static>>,
     /// Whether the field must be present.
     pub is_required: bool,
-    /// The feature level that introduced the field, or 0 if it is as old as its parent.
+    /// The feature level that introduced the field, or 0 if the previous release has it.
     pub since: u32,
     /// The values of the sibling field `type` that allow this field. If empty, all values do.
     pub only_for: &'static [&'static str],
-    /// A value of the sibling field `type` that got this field later, with that feature level.
-    since_for: Option<(&'static str, u32)>,
-    /// A test for values of the field that a later feature level introduced, with that level.
-    since_if: Option<(ValueTest, u32)>,
-    /// Whether the field's text contains a hostname, as a URL does.
-    contains_host: bool,
     /// The rule for accounts with a scope, which cannot write a field that has none. A reference
     /// needs none, because its type is the rule.
     pub reach: Option<Reach>,
@@ -143,8 +134,7 @@ pub enum Reach {
 /// The valid strings of a [`Type::Choice`].
 #[derive(Debug, Clone)]
 pub struct Choices {
-    /// Each string, with the feature level that introduced it.
-    values: Vec<(&'static str, u32)>,
+    values: Vec<&'static str>,
     /// The names that other products use, each with the string that it means.
     aliases: &'static [(&'static str, &'static str)],
     /// The strings that are reported as not supported yet.
@@ -193,11 +183,11 @@ impl Type {
 
     /// Returns the type of the strings in a parser's table of names and values.
     pub(super) fn choice<T>(table: &[(&'static str, T)]) -> Type {
-        Type::choice_since(table.iter().map(|(name, _)| (*name, 0)))
+        Type::choice_of(table.iter().map(|(name, _)| *name))
     }
 
-    /// Returns the type of these strings, each with the feature level that introduced it.
-    pub(super) fn choice_since(values: impl IntoIterator<Item = (&'static str, u32)>) -> Type {
+    /// Returns the type of these strings.
+    pub(super) fn choice_of(values: impl IntoIterator<Item = &'static str>) -> Type {
         Type::Choice(Choices {
             values: values.into_iter().collect(),
             aliases: &[],
@@ -370,7 +360,7 @@ impl fmt::Display for Type {
 impl Choices {
     /// Returns the valid strings.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
-        self.values.iter().map(|(name, _)| *name)
+        self.values.iter().copied()
     }
 }
 
@@ -385,9 +375,6 @@ impl Field {
             is_required: false,
             since: 0,
             only_for: &[],
-            since_for: None,
-            since_if: None,
-            contains_host: false,
             reach: None,
             is_confined: false,
             is_confidential: false,
@@ -415,30 +402,6 @@ impl Field {
     /// Sets the feature level that introduced the field.
     pub(super) fn since(self, since: u32) -> Field {
         Field { since, ..self }
-    }
-
-    /// Sets the feature level that introduced the field for objects whose `type` is `value`.
-    pub(super) fn since_for(self, value: &'static str, level: u32) -> Field {
-        Field {
-            since_for: Some((value, level)),
-            ..self
-        }
-    }
-
-    /// Sets the feature level that introduced the values, or list elements, that pass `test`.
-    pub(super) fn since_if(self, test: ValueTest, level: u32) -> Field {
-        Field {
-            since_if: Some((test, level)),
-            ..self
-        }
-    }
-
-    /// Declares that the field's text contains a hostname.
-    pub(super) fn containing_host(self) -> Field {
-        Field {
-            contains_host: true,
-            ..self
-        }
     }
 
     /// Sets the rule for accounts with a scope.
@@ -485,11 +448,6 @@ impl Field {
             may_name_file: true,
             ..self
         }
-    }
-
-    /// Returns true if the field's values are hostnames or contain them.
-    pub(super) fn has_hosts(&self) -> bool {
-        self.contains_host || matches!(self.ty.element(), Type::Host | Type::Address)
     }
 
     /// Restricts the field to objects whose `type` is one of `only_for`.

@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 use super::document::{Document, Fields};
 use super::secret::{SealedSecret, Secret};
 use super::{Field, Protection, Reference, Type};
-use crate::limits::UNDERSCORE_LEVEL;
 use crate::secret_text::HIDDEN;
 use crate::{Kind, Name, ResourceKey};
 
@@ -124,27 +123,7 @@ impl<'d> Visit<'_, 'd> {
     }
 
     fn level(&self) -> u32 {
-        let of_field = self.owner.map_or(0, |(field, _)| match field.since_for {
-            Some((ty, level)) if self.sibling("type").and_then(Document::as_str) == Some(ty) => {
-                level
-            }
-            _ => field.since,
-        });
-        let of_value = match (self.ty, self.value.as_str()) {
-            (Type::Choice(choices), Some(text)) => {
-                let found = choices.values.iter().find(|(name, _)| *name == text);
-                found.map_or(0, |(_, level)| *level)
-            }
-            (_, Some(text))
-                if text.contains('_') && self.owner.is_some_and(|(field, _)| field.has_hosts()) =>
-            {
-                UNDERSCORE_LEVEL
-            }
-            _ => 0,
-        };
-        let test = self.owner.and_then(|(field, _)| field.since_if);
-        let of_test = test.filter(|((test, _), _)| test(self.value));
-        of_field.max(of_value).max(of_test.map_or(0, |(_, it)| it))
+        self.owner.map_or(0, |(field, _)| field.since)
     }
 }
 
@@ -184,18 +163,10 @@ impl Summary {
             targets: Vec::new(),
         };
         for field in spec.all_fields() {
-            if field.since > 0 || field.since_for.is_some() {
+            if field.since > 0 {
                 markers.push(field.name);
             }
-            markers.extend(field.since_if.map(|((_, marker), _)| marker));
-            if field.has_hosts() {
-                markers.push("_");
-            }
             match field.ty.element() {
-                Type::Choice(choices) => {
-                    let later = choices.values.iter().filter(|(_, level)| *level > 0);
-                    markers.extend(later.map(|(name, _)| name));
-                }
                 Type::Secret(protection) => {
                     summary.secret_fields.push(field.name);
                     summary.protections.push(*protection);
@@ -215,7 +186,7 @@ impl Summary {
 /// that does not recognise one of the document's fields would store the resource, but respond to
 /// its requests with 500.
 pub fn feature_level(kind: Kind, document: &[u8]) -> u32 {
-    let mut level = kind.feature_level();
+    let mut level = kind.info().since;
     // A substring search is much cheaper than parsing each of a million routes.
     let markers = &kind.info().summary().level_markers;
     if markers.iter().any(|marker| marker.find(document).is_some())

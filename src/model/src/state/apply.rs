@@ -13,7 +13,7 @@ use crate::history::{Change, ChangeCounts, HistoryEntry, Version};
 use crate::idempotency::Lookup;
 use crate::ids::{Revision, Timestamp};
 use crate::limits::{
-    CLOCK_LEVEL, DOCUMENT_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, TRANSACTION_BYTES_MAX,
+    DOCUMENT_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, TRANSACTION_BYTES_MAX,
     TRANSACTION_OPERATIONS_MAX,
 };
 use crate::outcome::{Outcome, Refusal, ResultItem};
@@ -25,7 +25,7 @@ impl State {
     /// Applies one command (Raft 5.3). This is deterministic: the outcome and the new state depend
     /// only on the old state and the command.
     pub fn apply(&mut self, command: &Command) -> Outcome {
-        if self.feature_level < CLOCK_LEVEL {
+        if !self.has_ticks() {
             self.follow_proposer(command.proposed_at);
         } else if let CommandBody::ChangeStatus(changes) = &command.body
             && let Some(tick) = Tick::read(changes)

@@ -3,13 +3,13 @@
 use super::State;
 use crate::Timestamp;
 use crate::clock::{STEP_MAX, Tick};
-use crate::limits::{CLOCK_LEVEL, CLOCK_STEP_MAX, IDEMPOTENCY_RETENTION, UPLOAD_RETENTION};
+use crate::limits::{CLOCK_STEP_MAX, IDEMPOTENCY_RETENTION, UPLOAD_RETENTION};
 
 impl State {
     /// Returns the state's clock if it needs ticks.
     pub(crate) fn running_clock(&self) -> Option<Timestamp> {
         let has_entries = !self.idempotency.is_empty() || !self.staging.is_empty();
-        (has_entries && self.feature_level >= CLOCK_LEVEL).then_some(self.clock)
+        (has_entries && self.has_ticks()).then_some(self.clock)
     }
 
     pub(super) fn tick(&mut self, Tick { from, elapsed }: Tick) {
@@ -24,7 +24,7 @@ impl State {
         self.expire(Timestamp(certain).min(from.plus_millis(retention)));
     }
 
-    /// Advances the clock as the feature levels below [`CLOCK_LEVEL`] require. The first command sets
+    /// Advances the clock as the logs from before ticks require. The first command sets
     /// it, and each later one adds at most [`CLOCK_STEP_MAX`].
     pub(super) fn follow_proposer(&mut self, proposed_at: Timestamp) {
         let bound = self.clock.plus_millis(CLOCK_STEP_MAX.as_millis() as u64);

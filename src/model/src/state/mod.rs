@@ -3,6 +3,7 @@
 mod apply;
 mod candidates;
 mod expiry;
+mod level;
 mod origins;
 mod retention;
 
@@ -21,7 +22,6 @@ use super::history::{Change, History, HistoryEntry};
 use super::idempotency::{IdempotencyMemory, Lookup, Remembered};
 use super::ids::{NodeId, Revision, Timestamp};
 use super::kinds::Kind;
-use super::limits::SCALE_LEVEL;
 use super::record::StateRecord;
 use super::resource::{Name, Resource, ResourceKey};
 use super::staging::{StagedChunk, Staging, UploadId};
@@ -118,11 +118,6 @@ impl State {
         digest
     }
 
-    /// Returns the cluster's feature level, which every member supports.
-    pub fn feature_level(&self) -> u32 {
-        self.feature_level
-    }
-
     /// Returns the incarnation of the member with this id, if it was removed.
     pub fn removed_member(&self, id: NodeId) -> Option<[u8; 16]> {
         self.removed_members.get(&id).copied()
@@ -146,7 +141,7 @@ impl State {
 
     /// Returns true if `id` belongs to an ephemeral node, or is reserved for one.
     pub fn is_ephemeral(&self, id: NodeId) -> bool {
-        self.feature_level >= SCALE_LEVEL && EPHEMERAL_IDS.contains(&id)
+        self.reserves_ephemeral_ids() && EPHEMERAL_IDS.contains(&id)
     }
 
     /// Returns the ID for the next ephemeral node. A lower ID that is no member counts as removed.
@@ -260,7 +255,7 @@ impl State {
     /// Returns true if `key` is already remembered, or if the account `team` has room for it.
     pub fn has_room_for_key(&self, team: &str, key: &IdempotencyKey, now: Timestamp) -> bool {
         let mut memory = self.idempotency.clone();
-        if self.feature_level < crate::limits::CLOCK_LEVEL {
+        if !self.has_ticks() {
             // Keys expire only when a command is applied, and a refused write proposes none.
             memory.expire(self.clock.max(now));
         }
@@ -465,7 +460,7 @@ impl State {
             }))
     }
 
-    /// Returns the records of feature level 15.
+    /// Returns the records of messages and accounts.
     fn access_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
         let messages = self.history.messages().iter();
         let messages = messages.map(|(revision, message)| StateRecord::Message {
@@ -478,7 +473,7 @@ impl State {
             .chain(self.access.events().cloned().map(StateRecord::AccessEvent))
     }
 
-    /// Returns the records of feature level 16.
+    /// Returns the records of status documents.
     fn status_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
         let header = (!self.status.is_untouched()).then(|| StateRecord::StatusHeader {
             version: self.status.version(),

@@ -2,7 +2,6 @@
 //! can follow.
 
 use super::State;
-use crate::limits::SCALE_LEVEL;
 
 /// The prefix of the status documents, which a cluster's ID follows.
 const ORIGIN: &str = "origin/";
@@ -14,7 +13,7 @@ impl State {
     /// that the old cluster may still have reached.
     #[must_use]
     pub fn succeeding(mut self, cluster: &str) -> State {
-        if self.feature_level >= SCALE_LEVEL {
+        if self.reserves_ephemeral_ids() {
             self.status
                 .set(&format!("{ORIGIN}{cluster}"), Some("{}".into()));
             self.status.skip_versions();

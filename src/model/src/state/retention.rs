@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::State;
 use crate::access::Scope;
-use crate::limits::SHARES_LEVEL;
 use crate::{Change, HistoryEntry, ResourceKey, Revision, Version};
 
 /// The prefix of the status documents, which the team's name follows. The name is empty for all
@@ -18,7 +17,7 @@ impl State {
     /// Adds the newest revision, and drops others if that exceeds the limits.
     pub(super) fn extend_history(&mut self, entry: HistoryEntry) {
         self.history.insert(entry);
-        if self.feature_level < SHARES_LEVEL {
+        if !self.shares_history() {
             return self.history.trim_oldest();
         }
         let earlier = self.status.get(DROPPED).is_none();

@@ -45,63 +45,48 @@ fn an_unknown_kind_does_not_change_the_digest() {
     }
 }
 
+fn put_of(kind: Kind, spec: &'static str) -> Operation {
+    Operation::Put {
+        key: ResourceKey::new(kind, Name::new("a").expect("a good name")),
+        spec: Bytes::from_static(spec.as_bytes()),
+    }
+}
+
 #[test]
-fn newer_kinds_fields_and_operations_need_a_feature_level() {
-    let body = |kinds: &[Kind]| {
-        let key = |kind: &Kind| ResourceKey::new(*kind, Name::new("a").expect("a good name"));
-        let operations = kinds.iter().map(|kind| Operation::Put {
-            key: key(kind),
-            spec: Bytes::from_static(b"{}"),
-        });
-        CommandBody::Transaction(Transaction {
-            operations: operations.collect(),
-            ..Transaction::default()
-        })
-    };
-    assert_eq!(body(&[Kind::Route, Kind::Service]).refused_at(0), None);
-    let reason = body(&[Kind::Route, Kind::GrpcRoute])
-        .refused_at(0)
-        .expect("a refusal");
-    assert!(
-        reason.contains("needs feature level 1") && reason.contains("raise-feature-level 1"),
-        "{reason}"
-    );
-    assert_eq!(body(&[Kind::GrpcRoute]).refused_at(1), None);
-    assert!(
-        body(&[Kind::Certificate])
-            .refused_at(1)
-            .is_some_and(|reason| reason.contains("raise-feature-level 2"))
-    );
-    assert_eq!(body(&[Kind::Certificate]).refused_at(2), None);
-
-    // A field can also require a feature level.
-    let key = ResourceKey::new(Kind::Service, Name::new("a").expect("a good name"));
-    let operations = vec![Operation::Put {
-        key: key.clone(),
-        spec: Bytes::from_static(br#"{"protocol":"h2"}"#),
-    }];
-    let body = |operations| {
-        CommandBody::Transaction(Transaction {
-            operations,
-            ..Transaction::default()
-        })
-    };
-    let reason = body(operations.clone()).refused_at(1).expect("a refusal");
-    assert!(reason.contains("needs feature level 2"), "{reason}");
-    assert_eq!(body(operations).refused_at(2), None);
-    assert_eq!(body(vec![Operation::Delete { key }]).refused_at(0), None);
-
-    // An operation can also require a feature level, even in a staged upload.
-    let reason = body(vec![put("a", "{}"), restore("b", "{}", 1)])
-        .refused_at(2)
-        .expect("a refusal");
-    assert!(reason.contains("needs feature level 3"), "{reason}");
+fn a_new_field_needs_its_feature_level_even_in_an_upload() {
+    let operations = vec![put_of(Kind::Policy, r#"{"intended":[]}"#)];
     let chunk = CommandBody::Stage(Chunk {
         upload: UploadId([0; 16]),
         sequence: 0,
-        operations: vec![restore("b", "{}", 1)],
+        operations: operations.clone(),
     });
-    assert!(chunk.refused_at(2).is_some() && chunk.refused_at(3).is_none());
+    for body in [change(0, operations).body, chunk] {
+        let reason = body.refused_at(52).expect("a refusal");
+        assert!(reason.contains("raise-feature-level 53"), "{reason}");
+        assert_eq!(body.refused_at(53), None);
+    }
+    let plain = change(0, vec![put_of(Kind::Policy, "{}")]);
+    assert_eq!(plain.body.refused_at(52), None);
+}
+
+#[test]
+fn only_ingresses_below_level_29_need_an_admin_for_the_raise() {
+    for (level, spec, expected) in [
+        (0, "{}", (false, false)),
+        (28, r#"{"gateway":{}}"#, (true, false)),
+        (28, r#"{"ingress":{}}"#, (true, true)),
+        (29, r#"{"ingress":{}}"#, (true, false)),
+        (52, r#"{"ingress":{}}"#, (false, false)),
+    ] {
+        let mut state = State::default();
+        state.apply(&change(0, vec![put_of(Kind::Discovery, spec)]));
+        state.apply(&Command {
+            body: CommandBody::RaiseFeatureLevel(level),
+            ..change(1, Vec::new())
+        });
+        let found = (state.is_outdated(), state.has_outdated_ingresses());
+        assert_eq!(found, expected, "{level} {spec}");
+    }
 }
 
 #[test]

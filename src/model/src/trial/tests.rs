@@ -5,7 +5,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::*;
-use crate::limits::{TRIAL_LEVEL, UPLOADS_MAX};
+use crate::limits::UPLOADS_MAX;
 use crate::{
     Chunk, Command, CommandBody, Name, Operation, Outcome, Refusal, State, StatusChanges,
     Transaction,
@@ -288,10 +288,6 @@ fn trials_have_their_own_slots_and_never_expire() {
         state
             .trial_uploads()
             .any(|upload| upload.trial == TrialId(9))
-    );
-    assert_eq!(
-        stage(TrialId(1).upload(None), Vec::new()).feature_level(),
-        TRIAL_LEVEL
     );
     assert_eq!(state.backup().trial_uploads().count(), 0);
 }

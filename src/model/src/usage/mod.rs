@@ -96,7 +96,7 @@ pub enum Entry {
     Erase(Vec<(String, String)>),
 }
 
-/// Splits a label into its period and its unit. Before feature level 44, labels had no unit.
+/// Splits a label into its period and its unit. Labels from before version 0.6.0 have no unit.
 pub fn split_label(label: &str) -> (&str, Option<&str>) {
     label
         .split_once(' ')
@@ -162,7 +162,7 @@ impl Entry {
         })
     }
 
-    pub(crate) fn is_in(changes: &StatusChanges) -> bool {
+    fn is_in(changes: &StatusChanges) -> bool {
         matches!(&changes.documents[..], [(key, _)] if key == ENTRY_KEY)
     }
 

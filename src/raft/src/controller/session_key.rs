@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftgate_identity::secrets::random_bytes;
 use raftgate_model::State;
-use raftgate_model::limits::EDGE_LEVEL;
 use raftgate_model::spec::SESSION_KEY;
 
 use super::{Controller, Leadership};
@@ -13,7 +12,7 @@ use super::{Controller, Leadership};
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Writes the secret as soon as the feature level allows sessions, so that it is there before the
+/// Writes the secret as soon as the cluster accepts writes, so that it is there before the
 /// first route that needs it.
 pub struct SessionKey;
 
@@ -23,11 +22,7 @@ impl Controller for SessionKey {
     async fn run(&self, leader: Leadership) {
         let mut states = leader.states();
         let is_missing = |state: &State| state.status().get(SESSION_KEY).is_none();
-        while states
-            .wait_for(|state| state.feature_level() >= EDGE_LEVEL)
-            .await
-            .is_ok()
-        {
+        while states.wait_for(State::is_current).await.is_ok() {
             if !is_missing(&states.borrow()) {
                 // Nothing removes the key, so later writes need not wake this thread.
                 return std::future::pending().await;

@@ -174,6 +174,7 @@ pub(super) fn store_status(
     age: Duration,
 ) -> Result<Arc<Report>, WireError> {
     let report = Arc::new(Report::read(status, age, core.reachable_for(id))?);
+    core.identity.note_version(id, &report.version);
     if core.tiers.is_learner(id) {
         core.timing.note_learner(id, report.round_trip());
     }

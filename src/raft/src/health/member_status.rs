@@ -31,8 +31,7 @@ use crate::peers::{CallError, call};
 use crate::shared::Shared;
 use crate::store::delay::ROUND_TRIP_MAX;
 
-/// The interval between status requests to one member, while there is no leader and below feature
-/// level 18.
+/// The interval between status requests to one member, while there is no leader or the cluster is new.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between status requests otherwise.
 const CALM_POLL_INTERVAL: Duration = Duration::from_millis(330);
@@ -108,9 +107,10 @@ async fn collect(shared: &Arc<Shared>, raft: &Raft) {
                     });
                 }
             }
-            match shared.core.tiers.is_active() && shared.core.leader_with_quorum().is_some() {
-                true => CALM_POLL_INTERVAL,
-                false => POLL_INTERVAL,
+            if shared.core.tiers.is_active() && shared.core.leader_with_quorum().is_some() {
+                CALM_POLL_INTERVAL
+            } else {
+                POLL_INTERVAL
             }
         };
         due = Instant::now() + pause;

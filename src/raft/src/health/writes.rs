@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep};
 
 use super::troubles::{Trouble, TroubleKind};
 use crate::ProposeError;
-use crate::membership::feature_level;
 use crate::node::Node;
 use crate::node_core::Core;
+use crate::proposals;
 
 /// The time without a successful write that is a problem.
 const FAILING_MAX: Duration = Duration::from_secs(10);
@@ -118,15 +118,10 @@ pub(crate) async fn run(node: Node) {
             };
             let timeout = core.timing.for_commit(PROBE_TIMEOUT);
             if tokio::time::timeout(timeout, settled).await == Ok(true)
-                && let Ok(state) = node.read(Instant::now() + timeout).await
+                && node.read(Instant::now() + timeout).await.is_ok()
             {
                 // The proposal records its own result.
-                let _ = feature_level::propose_feature_level(
-                    &shared,
-                    state.feature_level(),
-                    Instant::now() + timeout,
-                )
-                .await;
+                let _ = proposals::probe(&shared, Instant::now() + timeout).await;
             }
         }
     };

@@ -35,6 +35,7 @@ use crate::membership::formation::Formation;
 use crate::node_core::{Core, Raft};
 use crate::peers::identity::PROTOCOL;
 use crate::peers::transport::{FIRST_CALL_TIMEOUT, RESOLVE_TIMEOUT};
+use crate::peers::versions;
 use crate::peers::{CallError, Peer, call, wire};
 use crate::server::VERSION;
 use crate::shared::Shared;
@@ -182,6 +183,8 @@ impl Core {
                 response.protocol
             ));
         }
+        versions::check_supported(response.node_id, &response.version)
+            .map_err(|error| error.to_string())?;
         Ok(Hello {
             node_id: response.node_id,
             cluster_id: wire::read_cluster_id(&response.cluster_id)

@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::ChangeMembers;
 use raftgate_base::pb::peer as pb;
-use raftgate_model::limits::{CLOCK_LEVEL, SCALE_LEVEL};
+use raftgate_model::limits::{FEATURE_LEVEL_MIN, UPGRADE_PATHS};
 use raftgate_model::upkeep::Enrolment;
 use raftgate_model::{EPHEMERAL_IDS, NodeId};
 use tokio::time::Instant;
@@ -63,6 +63,11 @@ impl Candidate {
             return refused(format!(
                 "the joining node's cluster.name is {:?}, but this cluster's is {cluster_name:?}",
                 request.cluster_name
+            ));
+        }
+        if request.feature_level_max < FEATURE_LEVEL_MIN {
+            return refused(format!(
+                "the joining node's version is too old: {UPGRADE_PATHS}"
             ));
         }
         if request.feature_level_max < feature_level {
@@ -179,9 +184,7 @@ pub(crate) async fn admit(
     let former = wire::read_cluster_id(&request.cluster_id);
     let former = former.map_err(|error| MemberError::Refused(error.to_string()))?;
     if let Some(former) = former.filter(|former| *former != cluster) {
-        // An older version would keep its table if this cluster's log is shorter.
-        let can_follow = is_ephemeral && request.feature_level_max >= CLOCK_LEVEL;
-        if !can_follow || !core.states.borrow().succeeds(&former.to_string()) {
+        if !is_ephemeral || !core.states.borrow().succeeds(&former.to_string()) {
             return Err(MemberError::Refused(format!(
                 "the joining node serves the configuration of cluster {former}, and cluster \
                  {cluster} was not recovered or restored from it; restart the node to join anyway"
@@ -220,10 +223,7 @@ async fn admit_ephemeral(
     deadline: Instant,
 ) -> Result<NodeId, MemberError> {
     if !core.tiers.is_active() {
-        let reason = format!(
-            "ephemeral nodes need feature level {SCALE_LEVEL}: upgrade all members, and run \
-             `raftgate cluster raise-feature-level`"
-        );
+        let reason = "the cluster accepts no ephemeral nodes yet; see `raftgate status`";
         return Err(MemberError::not_applied(
             NotAppliedKind::Unsupported,
             reason,

@@ -146,9 +146,6 @@ pub(crate) async fn request_join(
         send_join(&peer, request(limit), core.tiers.is_own_ephemeral, limit).await
     };
     match sent.await {
-        Err(CallError::Unimplemented) if core.tiers.is_own_ephemeral => Err(MemberError::Conflict(
-            "its version does not support ephemeral nodes: upgrade it".to_owned(),
-        )),
         Err(CallError::Refused(reason)) if reason.starts_with(NOT_A_PEER_ADDRESS) => {
             Err(MemberError::Refused(reason))
         }

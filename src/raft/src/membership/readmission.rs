@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_base::clock;
-use raftgate_model::limits::ACME_LEVEL;
 use raftgate_model::upkeep::Demoted;
 use raftgate_model::{NodeId, Stored as _};
 use tokio::time::Instant;
@@ -101,8 +100,8 @@ impl Readmission<'_> {
         id: NodeId,
         reversion: Reversion,
     ) -> Result<(), WriteError> {
-        let level = self.0.core.states.borrow().feature_level();
-        if level < ACME_LEVEL || self.0.exclusions.reversion(id) == Some(reversion) {
+        let is_outdated = self.0.core.states.borrow().is_outdated();
+        if is_outdated || self.0.exclusions.reversion(id) == Some(reversion) {
             return Ok(());
         }
         leader

@@ -7,8 +7,9 @@
 //! - its sender is an ephemeral node, and the call is not meant for one;
 //! - its sender was removed from the cluster;
 //! - its sender is known under a different incarnation, because its data directory was wiped;
-//! - it is addressed to a different incarnation of this node; or
-//! - it carries a vote that is not its sender's own.
+//! - it is addressed to a different incarnation of this node;
+//! - it carries a vote that is not its sender's own; or
+//! - it carries a vote, and its sender is [too old](super::versions).
 //!
 //! A sender that is missing from the membership is accepted, because this node's membership may be
 //! stale.
@@ -26,6 +27,7 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 use super::transport::Proved;
+use super::versions::{VersionError, Versions};
 use super::wire;
 use crate::options::NodeOptions;
 use crate::store::{AppliedState, ClusterId, Incarnation};
@@ -59,6 +61,7 @@ pub(crate) struct Identity {
     /// The cluster. It is set once, after the node has stored the cluster ID on disk.
     cluster: OnceLock<Cluster>,
     applied: watch::Receiver<AppliedState>,
+    versions: Versions,
     metrics: Metrics,
     /// The throttle for logging refusals, keyed by reason and claimed sender.
     refused: LogThrottle<(&'static str, Option<NodeId>)>,
@@ -84,6 +87,7 @@ impl Identity {
             incarnation_bytes,
             cluster: OnceLock::new(),
             applied: options.opened.applied.clone(),
+            versions: Versions::new(known.is_some()),
             metrics: options.metrics.clone(),
             cluster_name: Arc::from(&*options.cluster_name),
             peer_address: options.peer_address.clone(),
@@ -215,8 +219,32 @@ impl Identity {
         }
     }
 
+    /// Records the version that member `id` has reported.
+    pub(crate) fn note_version(&self, id: NodeId, version: &str) {
+        self.versions.note(id, version, &self.applied.borrow());
+    }
+
+    /// Fails if this node must not exchange votes and entries with member `id`.
+    pub(crate) fn check_version(&self, id: NodeId) -> Result<(), VersionError> {
+        self.versions.check(id, &self.applied.borrow())
+    }
+
+    /// Works like [`Identity::check_version`] for the sender of a message, and counts a refusal.
+    fn admit_version(&self, header: Option<&Header>) -> Result<(), Status> {
+        let sender = header.map(|header| header.sender);
+        let checked = sender.map_or(Ok(()), |id| self.check_version(id));
+        checked.map_err(|error| {
+            let reason = match error {
+                VersionError::TooOld { .. } => "protocol",
+                VersionError::Unreported(_) => NOT_JOINED,
+            };
+            self.refuse(reason, error.to_string(), sender)
+        })
+    }
+
     /// Checks that a vote belongs to its sender, because a leader or candidate may act only for
-    /// itself. A missing vote is rejected later, when the message is parsed.
+    /// itself, and that the sender's version may take part. A missing vote is rejected later, when
+    /// the message is parsed.
     pub(crate) fn check_vote(
         &self,
         header: Option<&Header>,
@@ -234,7 +262,7 @@ impl Identity {
                 );
                 Err(self.refuse("vote", detail, sender))
             }
-            _ => Ok(()),
+            _ => self.admit_version(header),
         }
     }
 

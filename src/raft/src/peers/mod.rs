@@ -22,6 +22,7 @@ mod read_ahead;
 pub(super) mod rejected_peers;
 mod tcp;
 pub(super) mod transport;
+pub(super) mod versions;
 pub(super) mod watchdog;
 pub(super) mod wire;
 pub(super) mod wire_outcome;

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::errors::ClientWriteError;
-use raftgate_model::limits::TRANSACTION_BYTES_MAX;
-use raftgate_model::{Command, CommandBody, Outcome};
+use raftgate_model::limits::{FEATURE_LEVEL_MIN, TRANSACTION_BYTES_MAX};
+use raftgate_model::{Command, CommandBody, Outcome, State, Timestamp};
 use raftgate_observe::KnownBug;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -101,6 +101,29 @@ impl ProposalLimit {
     }
 }
 
+/// Proposes a raise of the feature level, without asking whether the members support it.
+pub(super) async fn propose_level(
+    shared: &Arc<Shared>,
+    level: u32,
+    deadline: Instant,
+) -> Result<Outcome, ProposeError> {
+    let command = Command {
+        proposed_at: Timestamp::default(),
+        actor: String::new(),
+        body: CommandBody::RaiseFeatureLevel(level),
+    };
+    propose(shared, command, deadline).await
+}
+
+/// Proposes a command that changes nothing, and that even an outdated cluster accepts.
+pub(super) async fn probe(
+    shared: &Arc<Shared>,
+    deadline: Instant,
+) -> Result<Outcome, ProposeError> {
+    let level = shared.core.states.borrow().feature_level();
+    propose_level(shared, level, deadline).await
+}
+
 pub(super) async fn propose(
     shared: &Arc<Shared>,
     command: Command,
@@ -142,7 +165,7 @@ async fn propose_until(
     deadline: Instant,
 ) -> Result<Outcome, ProposeError> {
     let repeatable = command.body.is_repeatable() || KnownBug::BlindRetry.is_on();
-    let level = command.body.feature_level();
+    let level = needed_level(&command.body);
     let bytes = encode_command(&command)
         .map_err(|error| not_applied(NotAppliedKind::Busy, format!("not encodable: {error}")))?;
     drop(command);
@@ -179,7 +202,7 @@ async fn propose_until(
 async fn propose_once(
     shared: &Arc<Shared>,
     bytes: &Bytes,
-    level: u32,
+    level: Option<u32>,
     deadline: Instant,
 ) -> Result<Outcome, ProposeError> {
     let core = &shared.core;
@@ -195,20 +218,39 @@ async fn propose_once(
     .await
 }
 
+/// Returns the feature level that a command needs, or `None` for a raise, which is always allowed.
+fn needed_level(body: &CommandBody) -> Option<u32> {
+    let is_raise = matches!(body, CommandBody::RaiseFeatureLevel(_));
+    (!is_raise).then(|| body.feature_level())
+}
+
+/// Returns the reason why a cluster in `state` refuses a command that needs the level `needed`.
+fn level_refusal(state: &State, needed: u32) -> Option<String> {
+    let present = state.feature_level();
+    if state.is_outdated() {
+        return Some(format!(
+            "the cluster is at feature level {present}, and accepts no writes below \
+             {FEATURE_LEVEL_MIN}; `raftgate status` shows what prevents the raise"
+        ));
+    }
+    CommandBody::refusal(needed, present)
+}
+
 /// Refuses a command that needs a higher feature level than the cluster has. It waits briefly
 /// first, because this node may not have applied a recent raise.
 async fn check_level(
     core: &Core,
     formation: &Formation,
-    needed: u32,
+    needed: Option<u32>,
     deadline: Instant,
 ) -> Result<(), ProposeError> {
-    if core.states.borrow().feature_level() >= needed {
+    let refusal = |state: &State| level_refusal(state, needed?);
+    if refusal(&core.states.borrow()).is_none() {
         return Ok(());
     }
     let mut states = core.states.clone();
     wait_for_first_level(core, formation, deadline).await;
-    let is_reached = states.wait_for(|state| state.feature_level() >= needed);
+    let is_reached = states.wait_for(|state| refusal(state).is_none());
     // The wait ends on a timeout or when the node stops. The level is checked below in either
     // case.
     let _ = tokio::time::timeout_at(
@@ -216,8 +258,8 @@ async fn check_level(
         is_reached,
     )
     .await;
-    let present = states.borrow().feature_level();
-    match CommandBody::refusal(needed, present) {
+    let reason = refusal(&states.borrow());
+    match reason {
         Some(reason) => Err(not_applied(NotAppliedKind::Unsupported, reason)),
         None => Ok(()),
     }
@@ -278,7 +320,7 @@ pub(super) async fn propose_for_peer(
         let body = decode_command(&command)
             .map_err(|error| not_applied(NotAppliedKind::Unsupported, error.to_string()))?
             .body;
-        check_level(core, &shared.formation, body.feature_level(), deadline).await?;
+        check_level(core, &shared.formation, needed_level(&body), deadline).await?;
         batches::enqueue(shared, core.node_id(), command, deadline)
     };
     let mut tickets = Vec::with_capacity(commands.len());

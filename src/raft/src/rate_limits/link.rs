@@ -19,7 +19,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(3);
 /// The relation of the other member to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Relation {
-    /// Both are voters, or the cluster is below feature level 18. It gets counts.
+    /// Both are voters, or the cluster has no tiers yet. It gets counts.
     Equal,
     /// It is this learner's voter. It gets counts, and passes them on.
     Voter,

@@ -9,7 +9,7 @@
 //! the whole limit. A node that cannot reach every member therefore requests the other members'
 //! levels whenever it sends a count.
 //!
-//! From feature level 18, a learner sends its counts to one voter, which passes them on to the other
+//! A learner sends its counts to one voter, which passes them on to the other
 //! voters. Learners receive only the levels of changed buckets. A level is never added to anything,
 //! so a learner cannot count a request twice, even if it switches voters or made the request itself.
 
@@ -23,7 +23,6 @@ use parking_lot::{Mutex, MutexGuard};
 use raftgate_base::limits::{Limits, Taken};
 use raftgate_base::pb::peer as pb;
 use raftgate_model::NodeId;
-use raftgate_model::limits::RATE_LIMIT_LEVEL;
 use raftgate_observe::KnownBug;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -295,10 +294,6 @@ fn count_recipients(core: &Core) -> BTreeMap<NodeId, Relation> {
     if core.tiers.is_learner(core.node_id()) {
         let voter = core.member_reports.voter();
         return voter.into_iter().map(related(Relation::Voter)).collect();
-    }
-    // Members running an older version would not understand these messages.
-    if core.states.borrow().feature_level() < RATE_LIMIT_LEVEL {
-        return BTreeMap::new();
     }
     if !core.tiers.is_active() {
         return core

@@ -275,7 +275,7 @@ mod tests {
             state.apply(&Command {
                 proposed_at: Timestamp(1),
                 actor: String::new(),
-                body: CommandBody::RaiseFeatureLevel(raftgate_model::limits::SCALE_LEVEL),
+                body: CommandBody::RaiseFeatureLevel(raftgate_model::limits::FEATURE_LEVEL_MIN),
             });
             crate::store::ClusterId::after(&state.succeeding(origin)).to_string()
         };

@@ -52,7 +52,12 @@ impl AppliedState {
         }
     }
 
-    pub(super) fn apply(&mut self, entry: Entry) -> io::Result<Answer> {
+    /// Applies the next entry of the log.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the entry cannot be decoded.
+    pub fn apply(&mut self, entry: Entry) -> io::Result<Answer> {
         Ok(self.fold(Decoded::read(entry)?))
     }
 

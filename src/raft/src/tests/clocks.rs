@@ -2,7 +2,6 @@
 
 use raftgate_model::Stored as _;
 use raftgate_model::drain::Silenced;
-use raftgate_model::limits::CLOCK_LEVEL;
 
 use super::*;
 use crate::upkeep::write_documents;
@@ -55,10 +54,7 @@ async fn a_key_outlasts_a_wrong_leader_and_expires_without_a_write() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
-    until("the level is raised", || {
-        node.state().feature_level() >= CLOCK_LEVEL
-    })
-    .await;
+    until("the level is raised", || node.state().is_current()).await;
     let first = put(&[("orders", spec("first"))], Some("first"));
     let outcome = node
         .propose(first.clone(), Instant::now() + SOON)

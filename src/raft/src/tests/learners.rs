@@ -1,7 +1,5 @@
 //! Tests of learners that talk to one voter, and of slow ones.
 
-use raftgate_model::limits::SCALE_LEVEL;
-
 use super::network::{Link, set_link};
 use super::*;
 
@@ -13,7 +11,7 @@ impl Cluster {
     }
 
     pub(super) async fn start_learner(&mut self, label: u64) {
-        let is_raised = |running: &Running| running.node.state().feature_level() >= SCALE_LEVEL;
+        let is_raised = |running: &Running| running.node.state().is_current();
         until("the level is raised", || {
             self.running.values().any(is_raised)
         })

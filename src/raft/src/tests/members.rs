@@ -436,6 +436,15 @@ async fn an_invalid_join_request_is_refused() {
         silent.contains("Later") && silent.contains("no response from the joining node"),
         "{silent}"
     );
+    let old = pb::JoinRequest {
+        feature_level_max: 45,
+        ..request.clone()
+    };
+    let old = text(client.join(old).await.unwrap().into_inner());
+    assert!(
+        old.contains("Refused") && old.contains("to 0.7.0 first, or stop all nodes"),
+        "{old}"
+    );
     let short = pb::JoinRequest {
         incarnation: Bytes::from_static(b"short"),
         ..request
@@ -456,7 +465,7 @@ async fn a_new_cluster_accepts_a_command_that_needs_its_first_level() {
         let command = Command {
             proposed_at: Timestamp::default(),
             actor: "test".to_owned(),
-            body: CommandBody::Discard(raftgate_model::UploadId([7; 16])),
+            body: CommandBody::RewriteHistory(Vec::new()),
         };
         let node = node.clone();
         tokio::spawn(async move { node.propose(command, deadline).await })

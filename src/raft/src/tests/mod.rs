@@ -22,6 +22,7 @@ mod replication;
 mod secured;
 mod snapshots;
 mod strangers;
+mod upgrades;
 mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};

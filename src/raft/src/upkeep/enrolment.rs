@@ -16,6 +16,7 @@ use raftgate_identity::tls::enrolment::{self, EnrolmentRequest, EnrolmentRespons
 use raftgate_identity::tls::{
     Accepted, HandshakeError, HandshakeLimit, HandshakePermit, InvitationCode, Subject,
 };
+use raftgate_model::limits::FEATURE_LEVEL_MIN;
 use raftgate_model::upkeep::{Enrolment, Invitation, Rotation};
 use raftgate_model::{Digest, NodeId, State, Stored as _};
 use raftgate_observe::LogThrottle;
@@ -201,7 +202,7 @@ async fn enrol(
     let core = &shared.core;
     let state = core.state();
     usable(&state, &invitation, application.key())?;
-    if application.feature_level_max < state.feature_level() {
+    if application.feature_level_max < state.feature_level().max(FEATURE_LEVEL_MIN) {
         return Err(MemberError::Refused(format!(
             "this program is too old for the cluster's feature level {}; install the version of \
              the other nodes",

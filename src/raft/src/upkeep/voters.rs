@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
-use raftgate_model::limits::UPKEEP_LEVEL;
 use raftgate_model::upkeep::{Demoted, Enrolment, VoterGoal};
 use raftgate_model::{NodeId, Stored as _};
 use tokio::time::{Instant, timeout};
@@ -239,7 +238,8 @@ pub(crate) async fn mark_role(
         MemberChange::Promote(id) | MemberChange::Remove(id) => Demoted::remove(&id.to_string()),
         MemberChange::Lead(_) => return Ok(()),
     };
-    if state.feature_level() < UPKEEP_LEVEL || state.status().get(&key) == mark.as_ref() {
+    // An outdated cluster refuses the mark, but may have to remove a member in order to recover.
+    if state.is_outdated() || state.status().get(&key) == mark.as_ref() {
         return Ok(());
     }
     upkeep::write_documents(shared, None, vec![(key, mark)], deadline).await

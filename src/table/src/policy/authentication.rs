@@ -79,7 +79,7 @@ pub(super) struct Context<'a, S> {
     pub(super) policy: &'a Name,
     pub(super) options: Option<&'a PolicyOptions>,
     pub(super) checks: &'a Checks,
-    pub(super) feature_level: u32,
+    pub(super) is_upgraded: bool,
     /// The client for providers, or `None` if the request is only explained.
     pub(super) services: Option<&'a S>,
 }

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use raftgate_base::time;
 use raftgate_model::Digest;
-use raftgate_model::limits::LEVEL_OF_0_8;
 use raftgate_model::spec::{ClaimPath, Introspection, JwtMethod, Secret, client_network};
 use serde_json::{Map, Value};
 use tokio::sync::{OnceCell, Semaphore};
@@ -383,8 +382,8 @@ pub(super) async fn verify(
         .ask(&call, client.map(client_network), services)
         .await?;
     let audience = ClaimPath("aud".into());
-    // Below this level, a policy cannot state `acceptUntypedTokens`.
-    let needs_type = !settings.accepts_untyped && context.feature_level >= LEVEL_OF_0_8;
+    // Until the upgrade is complete, a policy cannot state `acceptUntypedTokens`.
+    let needs_type = !settings.accepts_untyped && context.is_upgraded;
     if needs_type && is_untyped(&claims.0) {
         Err(CredentialError::InvalidToken(
             "the token may be a refresh token, because its provider states neither token_type nor exp",

@@ -394,7 +394,7 @@ impl<S: AuthService> Evaluation<'_, S> {
             policy,
             options: table.policies.modifiers.get(policy).map(AsRef::as_ref),
             checks: self.checks,
-            feature_level: table.feature_level(),
+            is_upgraded: table.is_upgraded(),
             services: self.counts.then_some(self.services),
         };
         let verdict = authenticate(

@@ -1,8 +1,8 @@
 //! The cookies with a provider's tokens.
 //!
 //! They are compressed, because nginx allows only 4 KiB for all headers of a response. They name their
-//! session, but open without it, so that a logout still finds them after a change of the policy. Below
-//! [`EXPIRY_LEVEL`], they are plain JSON that opens only with the session's ID.
+//! session, but open without it, so that a logout still finds them after a change of the policy. Those
+//! from before version 0.5.0 are plain JSON that opens only with the session's ID.
 
 use std::io::{Read as _, Write as _};
 use std::sync::LazyLock;
@@ -14,7 +14,6 @@ use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 use http::HeaderMap;
 use raftgate_base::clock;
-use raftgate_model::limits::EXPIRY_LEVEL;
 use raftgate_model::{Digest, Timestamp};
 use regex::bytes::{Captures, Regex};
 use serde::{Deserialize, Serialize};
@@ -114,13 +113,10 @@ impl Sessions<'_> {
             return Ok(String::new());
         }
         let id = self.id_of(session);
-        let value = if self.table.feature_level() < EXPIRY_LEVEL {
-            self.seal(id, tokens)?
-        } else {
-            let both = self.table.login_key().zip(tokens.packed(id));
-            both.and_then(|(key, plain)| key.seal(&self.client_context().0, plain))
-                .ok_or(SessionError::NoKey)?
-        };
+        let both = self.table.login_key().zip(tokens.packed(id));
+        let value = both
+            .and_then(|(key, plain)| key.seal(&self.client_context().0, plain))
+            .ok_or(SessionError::NoKey)?;
         // The dot marks the end, so that a part of earlier tokens is never appended.
         Ok(value + ".")
     }

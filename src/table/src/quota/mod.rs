@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use imbl::OrdMap;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use raftgate_model::limits::MODELS_LEVEL;
 use raftgate_model::spec::{Cost, Quota, QuotaSettings};
 use raftgate_model::usage::{Amount, Callers, Period, ReportId, Totals, counts_for, split_label};
 use raftgate_model::{Digest, Name, Status, Stored as _, Timestamp};
@@ -107,8 +106,8 @@ struct Part {
 #[derive(Debug)]
 pub struct Ticket {
     account: Option<SharedAccount>,
-    /// The unit at its admission, if the cluster stores units.
-    unit: Option<&'static str>,
+    /// The unit at its admission.
+    unit: &'static str,
 }
 
 impl Drop for Ticket {
@@ -266,11 +265,10 @@ impl Meters {
         }
         account.in_flight += 1;
         drop(account);
-        let unit = (table.feature_level() >= MODELS_LEVEL).then(|| settings.unit());
         Ok((
             Ticket {
                 account: Some(shared),
-                unit,
+                unit: settings.unit(),
             },
             state,
         ))
@@ -286,16 +284,12 @@ impl Meters {
         match account.unlogged.last_mut() {
             Some(part)
                 if part.report.is_none()
-                    && split_label(&part.period) == (&account.period.label, ticket.unit) =>
+                    && split_label(&part.period) == (&account.period.label, Some(ticket.unit)) =>
             {
                 part.amount += amount
             }
             _ => account.unlogged.push(Part {
-                period: ticket
-                    .unit
-                    .map_or(Arc::clone(&account.period.label), |unit| {
-                        format!("{} {unit}", account.period.label).into()
-                    }),
+                period: format!("{} {}", account.period.label, ticket.unit).into(),
                 amount,
                 report: None,
             }),

@@ -139,8 +139,12 @@ fn settings_with(fields: serde_json::Value) -> Arc<QuotaSettings> {
 #[test]
 fn amounts_in_different_units_are_not_added_and_older_ones_still_count() {
     let mut world = World::new(1, 10);
-    assert_eq!(world.admitted(0, "a", 2), 2);
-    world.apply(CommandBody::RaiseFeatureLevel(MODELS_LEVEL));
+    let label = world.settings.calendar.period(world.now).label;
+    let without_unit = Totals([(label.to_string(), Amount(2, 0))].into());
+    world.apply(CommandBody::ChangeStatus(StatusChanges {
+        term: None,
+        documents: vec![without_unit.put("p/a")],
+    }));
     let tokens = settings_with(
         json!({"limit": 100, "per": "Day", "by": "claim:sub", "cost": {"tokens": {}}}),
     );

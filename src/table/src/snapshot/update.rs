@@ -15,6 +15,11 @@ use crate::shared_endpoints::SharedEndpoints;
 use crate::unreadable::closed_listener;
 
 impl Snapshot {
+    /// Returns [`State::is_upgraded`] of the source state.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.feature_level >= raftgate_model::limits::LEVEL_OF_0_8
+    }
+
     /// Rebuilds the guard index if a service or a listener has gained its first guard.
     fn refresh_guards(&mut self) {
         if !self.guards.is_stale() {

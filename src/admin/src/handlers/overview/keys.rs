@@ -8,7 +8,6 @@ use itertools::Itertools as _;
 use raftgate_checks::{Fact, Finding, codes};
 use raftgate_identity::secrets::rotation::{Holder, unreadable};
 use raftgate_model::Kind;
-use raftgate_model::limits::LEVEL_OF_0_8;
 use raftgate_table::Snapshot;
 use tokio::time::Instant;
 
@@ -135,9 +134,9 @@ pub(super) fn unused(shared: &Shared) -> Option<String> {
             "{files} can still decrypt secrets in the log of {}, until it is compacted",
             node_list(members)
         ),
-        None if node.state().feature_level() < LEVEL_OF_0_8 => format!(
+        None if !node.state().is_upgraded() => format!(
             "keep {files} until the history is encrypted again, which needs `raftgate cluster \
-             raise-feature-level {LEVEL_OF_0_8}`"
+             raise-feature-level`"
         ),
         None => format!("keep {files} until the leader has encrypted the remaining secrets again"),
     })

@@ -18,7 +18,7 @@ use serde::Deserialize as _;
 use super::report::NodeReport;
 use super::tolerance::Tolerance;
 use super::traffic::{figures_with, origins, recent_counts, visible_routes};
-use super::{cluster_problems, feature_level, resource_problems};
+use super::{cluster_problems, resource_problems, upgrade};
 use crate::Shared;
 use crate::access::Principal;
 use crate::handlers::reads::member;
@@ -108,7 +108,7 @@ fn status(
     problems.extend(of_members(&reports, client));
     let problem_count = rank(&mut problems);
     let mut warnings = warnings(&reports);
-    warnings.extend(level_warning(&cluster, &state, &reports).map(codes::low_feature_level));
+    warnings.extend(upgrade::warning(&cluster, &state, &reports));
     warnings.extend(zone_warning(&cluster, &reports));
     warnings.retain(|_| client.sees_all());
     let filter = visible_routes(client);
@@ -182,22 +182,6 @@ fn rank(problems: &mut Vec<Rendered>) -> usize {
         .count();
     problems.truncate(PROBLEMS_MAX);
     problem_count
-}
-
-/// Returns the warning about a low feature level. Without a leader, the level may be outdated or
-/// not chosen yet, and cannot be raised.
-fn level_warning(
-    cluster: &ClusterStatus,
-    state: &State,
-    reports: &Reports<NodeReport>,
-) -> Option<String> {
-    cluster.leader?;
-    let highest = |member: &MemberStatus| {
-        let report = reports.received.iter().find(|(id, _)| *id == member.id);
-        (member.id, report.and_then(|(_, it)| it.feature_level_max))
-    };
-    let members = Vec::from_iter(cluster.members.iter().map(highest));
-    feature_level::warning(state.feature_level(), &members)
 }
 
 /// Returns a warning if the cluster would lose its quorum with one zone.

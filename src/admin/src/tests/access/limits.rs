@@ -1,8 +1,5 @@
 //! Tests the limits of scopes, and the parts of shared limits that are reserved for admins.
 
-use raftgate_model::access::{AccessChange, AccountDocument};
-use raftgate_model::{CommandBody, Name};
-
 use super::*;
 
 async fn limited(teams: &Teams, limits: Value) -> String {
@@ -125,22 +122,6 @@ async fn the_later_fields_of_an_account_need_their_level_and_are_validated() {
             422,
             part,
         );
-    }
-    for (spec, level) in [
-        (scope(json!({})), 15),
-        (scope(json!({"tails": 0})), 19),
-        (json!({"role": "viewer", "selectable": true}), 19),
-        (json!({"role": "viewer", "subjectPatterns": ["a*"]}), 19),
-    ] {
-        let body = CommandBody::ChangeAccess {
-            account: Name::new("a").unwrap(),
-            change: AccessChange::Put {
-                document: AccountDocument::parse(&spec).unwrap().stored().unwrap(),
-                expected: None,
-            },
-            idempotency: None,
-        };
-        assert_eq!(body.feature_level(), level, "{spec}");
     }
 }
 

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use itertools::Itertools as _;
 use raftgate_model::docker::{Container, OWNER_KIND};
 use raftgate_model::drain::Mark;
-use raftgate_model::limits::DRAIN_LEVEL;
 use raftgate_model::managed::{ManagedBy, digest, validated};
 use raftgate_model::spec::{DockerSpec, Instance, canonical};
 use raftgate_model::spelling::suggested_resource;
@@ -245,7 +244,7 @@ impl Planner {
                     is_faulty: false,
                 });
             // The newest container decides.
-            let spec = self.service_spec(container, &replicas.owner, plan);
+            let spec = self.service_spec(container, &replicas.owner);
             plan.resources.insert(key, canonical(&spec).ok());
             replicas.containers.push(container);
             let instances = plan.instances.entry(service.clone()).or_default();
@@ -288,18 +287,11 @@ impl Planner {
         services
     }
 
-    fn service_spec(&self, container: &Container, owner: &ManagedBy, plan: &mut Plan) -> Value {
+    fn service_spec(&self, container: &Container, owner: &ManagedBy) -> Value {
         let discovery = json!({"source": self.discovery, "service": container.service});
         let mut spec = json!({"discovery": discovery, "managedBy": owner});
-        match &container.wait {
-            Some(wait) if self.state.feature_level() >= DRAIN_LEVEL => {
-                spec["waitForEndpoint"] = json!(wait)
-            }
-            Some(_) => plan.report(
-                container,
-                &format!("raftgate.wait has no effect below feature level {DRAIN_LEVEL}"),
-            ),
-            None => {}
+        if let Some(wait) = &container.wait {
+            spec["waitForEndpoint"] = json!(wait);
         }
         spec
     }

@@ -83,7 +83,6 @@ pub(super) async fn check(
 /// Returns a warning if the routes of `gateway` would be served on multiple listeners, where they
 /// could conflict with another Gateway's routes.
 pub(super) async fn serves_everywhere(client: &Client, gateway: &str) -> Option<String> {
-    // Older nodes do not report their listeners.
     let Table { listeners, .. } = client.get("/v1/table").await.ok()?;
     (listeners.len() > 1).then(|| {
         let names = listeners.join(", ");

@@ -29,14 +29,13 @@ pub(crate) use output::{check_live, print_written};
 
 use crate::arguments::{ApplyArguments, DiffArguments};
 use crate::changes::impact::{Checked, Confirms};
-use crate::client::older_nodes::is_risk;
 use crate::client::{
     CallError, Client, RESPONSE_TIME_MAX, RETRY_ADVICE, UPLOAD_ABORTED, with_query,
 };
 use crate::input::documents::{DocumentError, Files, Item};
 use crate::input::reading::Reading;
 use crate::output::differences::diff_lines;
-use crate::output::findings::{class_of, messages, print_findings};
+use crate::output::findings::{class_of, is_risk, messages, print_findings};
 use crate::output::node_warning::reworded;
 use crate::output::print::{out, warning};
 use crate::output::prompt::confirm_warnings;

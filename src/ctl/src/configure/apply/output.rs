@@ -8,7 +8,6 @@ use raftgate_api::{Change, MemberLive, OperationCounts, ResourceResult, WriteRes
 use raftgate_model::Revision;
 
 use crate::arguments::ApplyArguments;
-use crate::client::older_nodes::is_silent;
 use crate::output::findings::print_findings;
 use crate::output::print::{DIM, GOOD, WARN, note, or_dash, out, styled, warning};
 
@@ -193,7 +192,10 @@ pub(crate) fn check_live(
         behind.iter().for_each(out);
         return Ok(());
     }
-    let down = members.iter().filter(|member| is_silent(member)).count();
+    let down = members
+        .iter()
+        .filter(|member| member.silent == Some(true))
+        .count();
     if down > 0 && down == behind.len() {
         behind.iter().for_each(|member| {
             warning(&format!(

@@ -57,9 +57,6 @@
 - event app => none
 - has => allowOrigins:[capacitor://localhost,https://a.test]
 - has => allow:[10.0.0.0/24]
-- level: 28
-- event app => `enable-cors` is ignored
-- / => [addresses] a /
 ---
 # Snippets may change headers. Those of a server apply to the whole host.
 - Ingress app:

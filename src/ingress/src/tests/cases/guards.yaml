@@ -32,9 +32,6 @@
 - / => [basic] a /
 - has => realm:Login
 - event app == Differs "few" cannot log in; create a bcrypt hash with `htpasswd -B`; Differs "many" cannot log in; create a bcrypt hash with `htpasswd -B`; Differs "salty" cannot log in; create a bcrypt hash with `htpasswd -B`; Differs "short" cannot log in; create a bcrypt hash with `htpasswd -B`; Differs "symbol" cannot log in; create a bcrypt hash with `htpasswd -B`
-- level: 28
-- has => username:bcrypt
-- lacks => username:most
 - Ingress app: {paths: [Prefix / a], auth-type: basic, auth-secret: absent}
 - event app => the Secret absent does not exist
 - / => 500

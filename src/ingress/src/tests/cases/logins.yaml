@@ -7,9 +7,6 @@
 - lacks => username:eve
 - event app => Unchanged the Secret users has apr1 or MD5 hashes, which are weak
 - event app => Differs "eve" cannot log in
-# Older members could not verify them.
-- level: 28
-- / => 500
 ---
 # Too many rounds would occupy the threads that check passwords.
 - Secret users: {auth: "ada:$5$rounds=999999999$LtAKOQfmYSA65Eui$SsHA70vAp3zOIJlQaxWsD1VkUZn5kktRgLAW3v0HeVB"}
@@ -29,8 +26,7 @@
 - has => signInUrl:https://auth.example.com/?rm={method}&rd={scheme}://{host}{escapedUri}
 - has => setHeaders:{x-client:{address},x-role:}
 ---
-# authentik's annotations need no new feature level.
-- level: 27
+# authentik's annotations.
 - Ingress app:
     paths: [Prefix / a]
     auth-url: http://ak-outpost-example.authentik.svc.cluster.local:9000/outpost.goauthentik.io/auth/nginx

@@ -4,8 +4,6 @@
 - /docs => 301 http://shop.test/docs/
 - /app/x => [addresses] a /app/x
 - /api => [addresses] b /api
-- level: 28
-- /app?q => 301 http://shop.test/app/?q
 ---
 # `app-root` covers the host.
 - Ingress home: {paths: [Exact / a]}
@@ -22,16 +20,9 @@
 - https://shop.test/docs/ => a /docs/
 # Other redirects come first, and drop the query.
 - /moved?q => 302 https://new.test/later
-# Older members keep both.
-- level: 28
-- /docs/ => 308 https://shop.test/docs/
-- /moved?q => 302 https://new.test/later?q
 ---
 - Ingress variables: {paths: [Specific /old/(.*) a], use-regex: true, permanent-redirect: "$scheme://new.$host/$1$is_args$args#top", permanent-redirect-code: 308}
 - /old/a/b?q => 308 http://new.shop.test/a/b?q#top
-- level: 28
-- /old/a => 500
-- event variables => raise-feature-level 29
 ---
 # A URL as the target of a rewrite is a redirect. We differ on purpose: a group cannot change its host.
 - Ingress one: {paths: [Specific /one/(.*) a], rewrite-target: "https://new.test/$1"}

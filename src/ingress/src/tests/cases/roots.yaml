@@ -8,15 +8,10 @@
 - /shop => b /shop
 - http://any.test/other => c /other
 - http://a.b.test/other => d /other
-# Older members cannot respond with 404, but keep the guard.
-- level: 28
-- /other => [addresses] 500
 ---
 - Ingress admin: {paths: [Prefix /admin a]}
 - Ingress shop: {paths: [Prefix /shop b], default: fallback}
 - /other => 404
-- level: 28
-- /other => no route
 ---
 # An Ingress without paths has the root too, until a rule lists it.
 - Ingress guard: {whitelist-source-range: 192.0.2.0/24}

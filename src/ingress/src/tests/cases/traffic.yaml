@@ -126,12 +126,7 @@
 - /a?q => 307 https://new.test/GET/a?a=q&h=shop.test
 - has => set:[{name:X-A,value:1}]
 - Ingress app: {paths: [Prefix / a], permanent-redirect: "http://new.test:8080$request_uri"}
-- level: 28
 - /a?q => 301 http://new.test:8080/a?q
-- Ingress app: {paths: [Prefix / a], permanent-redirect: "http://new.test/b$request_uri"}
-- /a => 500
-- Ingress app: {paths: [Prefix / a], permanent-redirect: "http://new.test/b?c"}
-- /a => 500
 ---
 # A rewrite to the path itself changes nothing, and other targets must be paths.
 - Ingress root: {paths: [Prefix / b]}
@@ -208,12 +203,3 @@
 - Ingress solver: {paths: [Prefix /.well-known/acme-challenge/a solver]}
 - /.well-known/acme-challenge/a => solver /.well-known/acme-challenge/a
 - /.well-known/acme-challenge/ab => 404
----
-# Older members get a root that redirects or has a backend.
-- level: 28
-- Ingress moved: {permanent-redirect: "https://new.test/"}
-- Ingress default: {host: other.test, default: a, force-ssl-redirect: true}
-- Ingress empty: {host: empty.test, force-ssl-redirect: true}
-- /a => 301 https://new.test/
-- http://other.test/a => 308 https://other.test/a
-- http://empty.test/a => no route

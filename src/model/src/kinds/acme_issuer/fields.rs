@@ -4,9 +4,7 @@ use super::parse::{CHALLENGES, KEY_TYPES};
 use super::providers::{cloudflare_fields, route53_fields};
 use crate::Kind;
 use crate::kinds::{discovery, service};
-use crate::limits::{DOMAINS_LEVEL, PROVIDERS_LEVEL};
 use crate::schema::{Field, Protection, Type};
-use crate::spec::Document;
 
 pub(super) const TEXT: Type = Type::Text(1..=512);
 pub(super) const SEALED: Type = Type::Secret(Protection::Sealed);
@@ -44,15 +42,13 @@ pub(super) fn spec() -> Type {
             Type::choice(&KEY_TYPES),
             "The type of the certificates' keys. A change applies from the next renewal.",
         )
-        .or("ECDSA-P256")
-        .since(PROVIDERS_LEVEL),
+        .or("ECDSA-P256"),
         Field::new(
             "fallback",
             Type::reference(Kind::AcmeIssuer, "there is no fallback until it does"),
             "An issuer of another CA. It orders a certificate if this one still fails in the last \
              sixth of that certificate's lifetime.",
-        )
-        .since(PROVIDERS_LEVEL),
+        ),
         Field::new(
             "externalAccountBinding",
             binding,
@@ -86,7 +82,6 @@ pub(super) fn spec() -> Type {
 }
 
 fn routes() -> Type {
-    let is_large = |count: &Document<'_>| matches!(count, Document::Number(count) if count.as_u64() > Some(10_000));
     Type::object([
         Field::new(
             "hostnames",
@@ -99,22 +94,19 @@ fn routes() -> Type {
             Type::Integer(1..=100_000),
             "The maximum number of certificates. Hosts that already have one go first.",
         )
-        .or(1_000)
-        .since_if((is_large, "maxCertificates"), DOMAINS_LEVEL),
+        .or(1_000),
         Field::new(
             "pointsTo",
             TEXT.list(32),
             "The cluster's public names or addresses. If set, a new host is ordered only once its DNS records lead \
              there and allow the CA.",
-        )
-        .since(DOMAINS_LEVEL),
+        ),
         Field::new(
             "resolvers",
             TEXT.list(8),
             "The IP addresses of the DNS servers that `pointsTo` queries, each with an optional port. Defaults to \
              the servers in `/etc/resolv.conf`.",
-        )
-        .since(DOMAINS_LEVEL),
+        ),
     ])
 }
 
@@ -155,16 +147,14 @@ fn dns() -> Type {
             webhook,
             "An HTTP service that changes the records.",
         ),
-        Field::new("cloudflare", cloudflare_fields(), "Zones at Cloudflare.")
-            .since(PROVIDERS_LEVEL),
-        Field::new("route53", route53_fields(), "Zones at Amazon Route 53.").since(PROVIDERS_LEVEL),
+        Field::new("cloudflare", cloudflare_fields(), "Zones at Cloudflare."),
+        Field::new("route53", route53_fields(), "Zones at Amazon Route 53."),
         Field::new(
             "followAliases",
             Type::Bool,
             "Whether a record is written at the target of a CNAME at `_acme-challenge.HOST`.",
         )
-        .or(true)
-        .since(PROVIDERS_LEVEL),
+        .or(true),
         Field::new(
             "resolvers",
             TEXT.list(8),

@@ -12,7 +12,6 @@ use self::settings::IssuerSettings;
 use self::spec::AcmeIssuerSpec;
 use super::columns::{Column, names, or_dash};
 use super::{Declaration, KindInfo, Role};
-use crate::limits::ACME_LEVEL;
 use crate::schema::cursor;
 use crate::schema::report::{FieldError, Parsed};
 
@@ -22,7 +21,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     plural: "acmeissuers",
     aliases: &["issuer", "issuers"],
     doc: "A certificate authority from which the cluster obtains and renews certificates.",
-    since: ACME_LEVEL,
+    since: 0,
     if_deleted: Some("they cannot order certificates from it"),
     is_delegable: false,
     columns: &[

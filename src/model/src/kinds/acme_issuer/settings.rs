@@ -1,5 +1,5 @@
-//! The whole spec of an `ACMEIssuer`. [`AcmeIssuerSpec`] is a released type, so the fields from
-//! feature level 20 are here.
+//! The whole spec of an `ACMEIssuer`. [`AcmeIssuerSpec`] is a released type, so its later
+//! fields are here.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

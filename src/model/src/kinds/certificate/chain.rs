@@ -239,8 +239,7 @@ pub fn chain_end(certificates: &[CertificateDer<'_>]) -> i64 {
     path.take(all.len()).map(end).min().unwrap_or_default()
 }
 
-/// Returns true if members of every version can use the key, whose encoding is `der`. Other keys
-/// need a feature level.
+/// Returns true if members of every version can use the key, whose encoding is `der`.
 fn is_portable(key: &dyn SigningKey, der: &[u8]) -> bool {
     let public = key.public_key();
     let Some(Ok((_, info))) = public.as_deref().map(SubjectPublicKeyInfo::from_der) else {

@@ -1,7 +1,6 @@
 //! Declares the fields of a `Certificate`.
 
 use crate::Kind;
-use crate::limits::ACME_LEVEL;
 use crate::schema::{Field, Protection, Type};
 
 /// The maximum size of a PEM chain. This is enough for ten typical certificates, or for more names
@@ -31,8 +30,7 @@ pub(super) fn spec() -> Type {
             "acme",
             acme(),
             "Makes the cluster obtain and renew the certificate.",
-        )
-        .since(ACME_LEVEL),
+        ),
         crate::managed::field(),
     ])
 }

@@ -13,7 +13,6 @@ use self::chain::Chain;
 use self::spec::{AcmeRequest, CertificateResource, CertificateSpec};
 use super::columns::{Column, joined, names};
 use super::{Declaration, KindInfo, Role};
-use crate::limits::TLS_LEVEL;
 use crate::schema::cursor::{Cursor, Object, parse};
 use crate::schema::host::hostname_or_wildcard;
 use crate::schema::report::{FieldError, Parsed, Report};
@@ -29,7 +28,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     aliases: &["cert", "certs"],
     doc: "A certificate chain and its private key. HTTPS listeners choose a certificate by server \
           name, and services can present one to their endpoints.",
-    since: TLS_LEVEL,
+    since: 0,
     if_deleted: Some("their requests or handshakes fail"),
     is_delegable: false,
     columns: &[

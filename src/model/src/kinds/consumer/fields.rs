@@ -45,7 +45,7 @@ pub(super) fn spec() -> Type {
         ),
         super::signing_key::field(ENTRIES_MAX),
         intent::field(Intent::OF_CONSUMERS),
-        crate::managed::field().since(crate::limits::INGRESS_LEVEL),
+        crate::managed::field(),
     ])
 }
 
@@ -56,7 +56,6 @@ pub(super) fn expires_at() -> Field {
         "The time from which it is rejected, such as `2030-01-31T12:00:00Z`. A date means its \
          start in UTC.",
     )
-    .since(crate::limits::EXPIRY_LEVEL)
 }
 
 fn api_key() -> Type {

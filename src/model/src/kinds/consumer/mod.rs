@@ -12,7 +12,6 @@ use self::signing_key::SigningKey;
 use self::spec::ConsumerSpec;
 use super::columns::{Column, elements, names, off, or_dash};
 use super::{Declaration, KindInfo, Role};
-use crate::limits::POLICY_LEVEL;
 use crate::schema::cursor;
 use crate::schema::report::{FieldError, Parsed};
 
@@ -22,7 +21,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     plural: "consumers",
     aliases: &[],
     doc: "A caller and its credentials, which policies use for authentication.",
-    since: POLICY_LEVEL,
+    since: 0,
     if_deleted: Some("no client is allowed under its name"),
     is_delegable: false,
     columns: &[

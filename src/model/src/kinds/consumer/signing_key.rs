@@ -5,7 +5,6 @@ use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
 use crate::kinds::policy::parse::jwt::{ENCODINGS, shared_secret};
-use crate::limits::CALLERS_LEVEL;
 use crate::pem;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
@@ -93,7 +92,6 @@ pub(super) fn field(entries_max: usize) -> Field {
         key.respelled_by(super::expiry::respell).list(entries_max),
         doc,
     )
-    .since(CALLERS_LEVEL)
 }
 
 pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<SigningKey> {

@@ -6,9 +6,6 @@ use super::parse::{CONSISTENCIES, FORMATS, RECORDS, TYPES};
 use super::spec::DropGuard;
 use crate::Kind;
 use crate::kinds::{route, service};
-use crate::limits::{
-    DEPLOY_OPTIONS_LEVEL, DOCKER_LEVEL, KUBERNETES_LEVEL, MIGRATION_LEVEL, SECURED_DNS_LEVEL,
-};
 use crate::schema::duration::format_duration;
 use crate::schema::{Field, Protection, Type};
 
@@ -33,15 +30,8 @@ fn up_to_a_day() -> Type {
 
 pub(super) fn spec() -> Type {
     let [key_name, key_secret, key_algorithm] = dns_key();
-    let level_of = |name| match name {
-        "Kubernetes" => KUBERNETES_LEVEL,
-        "Eureka" => MIGRATION_LEVEL,
-        "Docker" => DOCKER_LEVEL,
-        _ => 0,
-    };
-    let types = TYPES.map(|(name, _)| (name, level_of(name)));
     let fields = [
-        Field::required("type", Type::choice_since(types), "The kind of registry."),
+        Field::required("type", Type::choice(&TYPES), "The kind of registry."),
         Field::new(
             "guard",
             guard(),
@@ -53,8 +43,7 @@ pub(super) fn spec() -> Type {
             "tls",
             service::fields::tls("the registry cannot be reached until it does"),
             "The TLS settings for `https://` addresses. For DNS, this field enables TLS.",
-        )
-        .since_for("DNS", SECURED_DNS_LEVEL),
+        ),
         Field::new(
             "routes",
             routes(),
@@ -67,7 +56,6 @@ pub(super) fn spec() -> Type {
             "URLs of the form `http://host:port`, which are required without `connection`. The \
              gateway keeps using the same URL until it fails.",
         )
-        .containing_host()
         .only_for(&["Consul", "Etcd", "Nacos", "Kubernetes", "Eureka"]),
         Field::new(
             "token",
@@ -145,9 +133,8 @@ pub(super) fn spec() -> Type {
              for other names. `SRV` looks up SRV records for all names.",
         )
         .or("Auto")
-        .since(DEPLOY_OPTIONS_LEVEL)
         .only_for(DNS),
-        key_name.since(SECURED_DNS_LEVEL).only_for(DNS),
+        key_name.only_for(DNS),
         key_secret.only_for(DNS),
         key_algorithm.only_for(DNS),
         Field::new(
@@ -162,7 +149,6 @@ pub(super) fn spec() -> Type {
             Type::Bool,
             "Whether services are named by `vipAddress`, as in Spring's `lb://NAME`.",
         )
-        .since(crate::limits::MODELS_LEVEL)
         .only_for(&["Eureka"]),
     ];
     let of_kubernetes = super::kubernetes::fields().map(|it| it.only_for(KUBERNETES));
@@ -225,22 +211,19 @@ fn routes() -> Type {
             TEXT.list(SELECTORS_MAX),
             "A service gets a route only if it has an instance with all of these tags, and only \
              such instances receive requests.",
-        )
-        .since(DEPLOY_OPTIONS_LEVEL),
+        ),
         Field::new(
             "metadata",
             TEXT_OR_EMPTY.map(SELECTORS_MAX),
             "Metadata entries that are required in the same way as `tags`.",
         )
-        .or(json!({}))
-        .since(DEPLOY_OPTIONS_LEVEL),
+        .or(json!({})),
         Field::new(
             "hostnames",
             TEXT.list(SELECTORS_MAX),
             "The hostnames of each route, in which `{service}` is replaced with the service's \
              name. Defaults to all hosts.",
-        )
-        .containing_host(),
+        ),
         Field::new(
             "path",
             TEXT,

@@ -1,7 +1,6 @@
 //! The settings of the Ingress controller.
 
 use super::kubernetes::{Front, address, service_name};
-use crate::limits::{INGRESS_LEVEL, NGINX_LEVEL};
 use crate::managed::namespace;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
@@ -116,16 +115,14 @@ pub(super) fn field() -> Field {
             "Whether `ssl-passthrough` applies. Set it to `false` if ingress-nginx runs without \
              `--enable-ssl-passthrough`.",
         )
-        .or(true)
-        .since(NGINX_LEVEL),
+        .or(true),
         Field::new(
             "keepGuardedPrefixes",
             Type::Bool,
             "Whether a guarded `ImplementationSpecific` path such as `/admin` also covers \
              `/admin.php`, unlike in ingress-nginx.",
         )
-        .or(true)
-        .since(NGINX_LEVEL),
+        .or(true),
         Field::new(
             "authHosts",
             TEXT.list(256),
@@ -145,7 +142,6 @@ pub(super) fn field() -> Field {
         Type::object(fields.into_iter().chain(Front::fields())),
         "Runs the Ingress controller.",
     )
-    .since(INGRESS_LEVEL)
 }
 
 pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<IngressSettings> {

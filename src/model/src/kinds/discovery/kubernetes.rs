@@ -10,7 +10,6 @@ use super::ingress::{self, IngressSettings};
 use super::parse::{TYPES, servers, text};
 use crate::kinds::listener::{proxy_senders, proxy_senders_field};
 use crate::kinds::policy::networks::parse_network;
-use crate::limits::{CLOUD_LEVEL, HTTP3_LEVEL, IGNORED_FIELDS_LEVEL};
 use crate::managed::{self, Grants, namespace};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
@@ -119,8 +118,7 @@ impl Front {
                 Type::Bool,
                 "Whether HTTPS listeners also serve HTTP/3, on the same port for UDP.",
             )
-            .or(false)
-            .since(HTTP3_LEVEL),
+            .or(false),
         ]
     }
 
@@ -221,8 +219,7 @@ pub(super) fn fields() -> [Field; 10] {
             "loadBalancerClass",
             TEXT,
             "For the type `LoadBalancer`. Kubernetes cannot change it in an existing Service.",
-        )
-        .since(CLOUD_LEVEL),
+        ),
         Field::new(
             "externalTrafficPolicy",
             Type::choice(&TRAFFIC_POLICIES),
@@ -271,8 +268,7 @@ pub(super) fn fields() -> [Field; 10] {
             TEXT.list(256),
             "The unsupported fields of objects that count as absent, even if they may restrict \
              access, such as `Gateway.spec.defaultScope`.",
-        )
-        .since(IGNORED_FIELDS_LEVEL),
+        ),
         Field::new(
             "paused",
             Type::Bool,

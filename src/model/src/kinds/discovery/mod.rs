@@ -18,7 +18,6 @@ use self::kubernetes::KubernetesSpec;
 use self::spec::{DiscoverySpec, RouteTemplate};
 use super::columns::{Column, names, or_dash};
 use super::{Declaration, KindInfo, Role};
-use crate::limits::DISCOVERY_LEVEL;
 use crate::schema::cursor;
 use crate::schema::report::{FieldError, Parsed};
 
@@ -29,7 +28,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     aliases: &["registry", "registries"],
     doc: "A service registry whose instances become the endpoints of services, and whose services \
           can get routes automatically.",
-    since: DISCOVERY_LEVEL,
+    since: 0,
     if_deleted: Some("they have no endpoints from it"),
     is_delegable: false,
     columns: &[

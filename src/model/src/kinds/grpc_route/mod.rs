@@ -8,7 +8,6 @@ use serde_json::Value;
 use super::route::options::RouteSettings;
 use super::route::spec::RouteSpec;
 use super::{Declaration, KindInfo, Role, route};
-use crate::limits::GRPC_LEVEL;
 use crate::schema::cursor;
 use crate::schema::document::Document;
 use crate::schema::report::{FieldError, Parsed};
@@ -19,7 +18,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     plural: "grpcroutes",
     aliases: &["grpc"],
     doc: "Rules that match gRPC calls and send them to services, as in Gateway API's GRPCRoute.",
-    since: GRPC_LEVEL,
+    since: 0,
     if_deleted: None,
     is_delegable: true,
     columns: route::COLUMNS,

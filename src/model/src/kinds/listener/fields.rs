@@ -4,8 +4,7 @@ use super::parse::{CLIENT_AUTHS, MODES, PROTOCOLS, ROUTES, SLASHES};
 use super::spec::CIPHER_SUITES;
 use crate::Kind;
 use crate::kinds::service::parse::tls::VERSIONS;
-use crate::limits::MIGRATION_LEVEL;
-use crate::limits::{HTTP3_LEVEL, LEVEL_OF_0_8, UDP_LEVEL};
+use crate::limits::LEVEL_OF_0_8;
 use crate::schema::{Field, Type};
 
 const PORT: Type = Type::Integer(1..=65_535);
@@ -37,7 +36,7 @@ pub(super) fn spec() -> Type {
         ),
         Field::new(
             "protocol",
-            Type::choice_since(PROTOCOLS.map(|(name, _)| (name, if name == "UDP" { UDP_LEVEL } else { 0 }))),
+            Type::choice(&PROTOCOLS),
             "The protocol of clients. Defaults to HTTPS with `tls`, and otherwise to HTTP.",
         ),
         Field::new(
@@ -63,8 +62,7 @@ pub(super) fn spec() -> Type {
         flag(
             "http3",
             "For HTTPS. Whether clients may use HTTP/3, for which the port is also bound for UDP.",
-        )
-        .since(HTTP3_LEVEL),
+        ),
         flag(
             "proxyProtocol",
             "Whether every connection must start with a PROXY header.",
@@ -96,13 +94,11 @@ pub(super) fn spec() -> Type {
         flag(
             "mergeSlashes",
             "Whether `//a///b` is matched and forwarded as `/a/b`.",
-        )
-        .since(MIGRATION_LEVEL),
+        ),
         flag(
             "ignoreClientSampling",
             "Whether only `trustedProxies` can decide that a request is traced.",
-        )
-        .since(crate::limits::TELEMETRY_LEVEL),
+        ),
         Field::new(
             "drainTimeout",
             Type::duration("0s", "24h"),
@@ -197,8 +193,7 @@ fn tls() -> Type {
             "clientCRL",
             Type::text(512 * 1024),
             "The lists of revoked client certificates, in PEM format. A change also ends open connections.",
-        )
-        .since(crate::limits::CALLERS_LEVEL),
+        ),
         Field::new(
             "clientAuth",
             Type::choice(&CLIENT_AUTHS),

@@ -12,7 +12,6 @@ pub(crate) use self::parse::proxy_senders;
 use self::spec::ListenerSpec;
 use super::columns::Column;
 use super::{Declaration, KindInfo, Role};
-use crate::limits::LISTENERS_LEVEL;
 use crate::schema::cursor;
 use crate::schema::report::{FieldError, Parsed};
 
@@ -23,7 +22,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     aliases: &[],
     doc: "A port for HTTP, HTTPS, TLS or TCP. Each node opens it if its `listener_resources` \
           allow that.",
-    since: LISTENERS_LEVEL,
+    since: 0,
     if_deleted: None,
     is_delegable: false,
     columns: &[

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::login::Login;
-use crate::limits::NAMESPACE_LEVEL;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach, Type};
@@ -123,7 +122,6 @@ pub(super) fn field() -> Field {
                issuer names. `*` and wildcards allow only public addresses. Defaults to all hosts.";
     Field::new("allowedHosts", Type::text(253).list(1024), doc)
         .reach(Reach::Cluster("it concerns only token issuers"))
-        .since(NAMESPACE_LEVEL)
 }
 
 pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<AllowedHosts> {

@@ -6,12 +6,10 @@ use http::HeaderName;
 
 use crate::header_value;
 use crate::kinds::route::parse::matches::header_name;
-use crate::limits::{INGRESS_LEVEL, NAMESPACE_LEVEL, NGINX_LEVEL};
 use crate::request_text::{PLACEHOLDERS, RequestParts};
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach, Type};
-use crate::spec::Document;
 
 const STYLES: [(&str, AuthStyle); 3] = [
     ("Forward", AuthStyle::Forward),
@@ -52,17 +50,6 @@ pub struct ExternalAuthOptions {
     pub headers: Vec<(HeaderName, String)>,
 }
 
-/// Returns true if a URL has a placeholder that [`INGRESS_LEVEL`] lacks.
-fn has_later_placeholder(url: &Document<'_>) -> bool {
-    let is_early = |it: &str| {
-        ["scheme}", "host}", "uri}", "escapedUri}"]
-            .iter()
-            .any(|name| it.starts_with(name))
-    };
-    url.as_str()
-        .is_some_and(|it| !it.split('{').skip(1).all(is_early))
-}
-
 pub(super) fn style_field() -> Field {
     let doc = "With `Nginx`, the service also gets `X-Original-URL`, `-URI`, `-Method` and \
                `X-Auth-Request-Redirect`, and only the client's verified address in `X-Real-IP` \
@@ -70,41 +57,24 @@ pub(super) fn style_field() -> Field {
                `GatewayAPI`, the service gets only `Host`, `Authorization` and `allowedHeaders`, \
                and only 200 allows a request. Without `allowedResponseHeaders`, all its headers \
                are then copied, except those that describe its body or connection.";
-    let level = |style| {
-        if style == AuthStyle::GatewayApi {
-            NAMESPACE_LEVEL
-        } else {
-            0
-        }
-    };
-    Field::new(
-        "style",
-        Type::choice_since(STYLES.map(|(name, style)| (name, level(style)))),
-        doc,
-    )
-    .harmless()
-    .or("Forward")
-    .since(INGRESS_LEVEL)
+    Field::new("style", Type::choice(&STYLES), doc)
+        .harmless()
+        .or("Forward")
 }
 
 pub(super) fn sign_in_field() -> Field {
     let doc = "The URL to which a 401 is redirected. It may have the placeholders of a redirect's \
                `url`, such as `{host}` and `{escapedUri}`.";
-    Field::new("signInUrl", Type::text(2048), doc)
-        .harmless()
-        .since(INGRESS_LEVEL)
-        .since_if((has_later_placeholder, "signInUrl"), NGINX_LEVEL)
+    Field::new("signInUrl", Type::text(2048), doc).harmless()
 }
 
 pub(super) fn headers_field() -> Field {
     let doc = "Headers for the service, such as `{X-Method: \"{method}\"}`. They may have \
                `{address}` and the placeholders of a redirect's `url`. An empty value removes a \
                header.";
-    Field::new("setHeaders", Type::Text(0..=2048).map(16), doc)
-        .reach(Reach::Cluster(
-            "an authorization service trusts these headers; refer to a shared policy",
-        ))
-        .since(NGINX_LEVEL)
+    Field::new("setHeaders", Type::Text(0..=2048).map(16), doc).reach(Reach::Cluster(
+        "an authorization service trusts these headers; refer to a shared policy",
+    ))
 }
 
 fn header((name, text): (String, String)) -> Result<(HeaderName, String), String> {

@@ -3,7 +3,6 @@
 use http::HeaderName;
 
 use crate::kinds::route::parse::matches::header_name;
-use crate::limits::FAILOVER_LEVEL;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
@@ -16,7 +15,6 @@ pub(super) fn headers_field() -> Field {
          `jwt`.",
     )
     .harmless()
-    .since(FAILOVER_LEVEL)
 }
 
 pub(super) fn metadata_field() -> Field {
@@ -33,7 +31,6 @@ pub(super) fn metadata_field() -> Field {
          least `{}`.",
     )
     .harmless()
-    .since(FAILOVER_LEVEL)
 }
 
 /// Parses `headers` in the field `apiKey`.

@@ -5,7 +5,6 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use super::cache_key::{self, KeySettings};
-use crate::limits::{CACHE_LEVEL, SITES_LEVEL};
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
@@ -54,7 +53,7 @@ impl CacheSettings {
     }
 }
 
-fn later_fields() -> impl Iterator<Item = Field> {
+fn key_and_lifetime_fields() -> impl Iterator<Item = Field> {
     let lifetimes = [
         Field::new(
             "ttlByStatus",
@@ -73,10 +72,9 @@ fn later_fields() -> impl Iterator<Item = Field> {
             "Whether `CDN-Cache-Control` replaces `Cache-Control` if it has a lifetime.",
         ),
     ];
-    let fields = cache_key::fields()
+    cache_key::fields()
         .into_iter()
-        .chain(lifetimes.map(Field::harmless));
-    fields.map(|field| field.since(SITES_LEVEL))
+        .chain(lifetimes.map(Field::harmless))
 }
 
 pub(super) fn field() -> Field {
@@ -115,12 +113,11 @@ pub(super) fn field() -> Field {
             fields
                 .map(Field::harmless)
                 .into_iter()
-                .chain(later_fields()),
+                .chain(key_and_lifetime_fields()),
         ),
         "A cache of responses in each node's memory.",
     )
     .harmless()
-    .since(CACHE_LEVEL)
 }
 
 pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<CacheSettings> {

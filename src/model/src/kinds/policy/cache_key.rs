@@ -187,8 +187,7 @@ pub(super) fn fields() -> [Field; 5] {
             "The headers from templates on which no response depends, such as `X-Real-IP` for a log. \
              The backend gets them, and its responses are still shared.",
         )
-        .reach(Reach::PastGuards)
-        .since(crate::limits::CALLERS_LEVEL),
+        .reach(Reach::PastGuards),
         Field::new(
             "key",
             Type::object(key),

@@ -6,7 +6,6 @@ use http::HeaderValue;
 
 use super::parse::content_type;
 use crate::kinds::service::parse::health_check::statuses;
-use crate::limits::EDGE_LEVEL;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
@@ -56,7 +55,6 @@ pub(super) fn field() -> Field {
          with the type that it prefers.",
     )
     .harmless()
-    .since(EDGE_LEVEL)
 }
 
 pub(super) fn page(cursor: &Cursor<'_>, report: &mut Report) -> Option<ErrorPage> {

@@ -4,7 +4,6 @@ use serde_json::json;
 
 use super::jwt::SignatureAlgorithm;
 use super::parse::CODINGS;
-use super::parse::has_spaced_group;
 use super::parse::jwt::ENCODINGS;
 use super::{error_pages, modifiers, token_methods};
 use crate::Kind;
@@ -12,10 +11,6 @@ use crate::intent::{self, Intent};
 use crate::kinds::route::fields::{backend, capitalise, cors, methods};
 
 use crate::kinds::service::fields::tls;
-use crate::limits::MIGRATION_LEVEL;
-use crate::limits::{
-    LOGIN_OPTIONS_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL, RENEWAL_LEVEL, SHARED_SECRET_LEVEL,
-};
 use crate::schema::{Field, Protection, Reach, Type};
 
 /// The maximum number of entries in a list, except in lists of networks.
@@ -59,8 +54,7 @@ pub(super) fn spec() -> Type {
             rate_limit(),
             "A limit on requests that all nodes share.",
         )
-        .harmless()
-        .since(RATE_LIMIT_LEVEL),
+        .harmless(),
         super::quota::field(),
         Field::new(
             "authentication",
@@ -102,7 +96,7 @@ pub(super) fn spec() -> Type {
         super::telemetry::field(),
         intent::field(Intent::OF_POLICIES).harmless(),
         crate::managed::offers_field(),
-        crate::managed::field().since(crate::limits::INGRESS_LEVEL),
+        crate::managed::field(),
     ])
 }
 
@@ -129,8 +123,7 @@ fn respond() -> Type {
     Type::object([
         Field::new("hidesNothing", Type::Bool, doc)
             .harmless()
-            .or(false)
-            .since(MIGRATION_LEVEL),
+            .or(false),
         Field::new("statusCode", Type::Integer(200..=599), "The status.")
             .harmless()
             .or(503),
@@ -238,8 +231,7 @@ fn authentication() -> Type {
              themselves.",
         )
         .harmless()
-        .or(false)
-        .since(LOGIN_OPTIONS_LEVEL),
+        .or(false),
     ])
 }
 
@@ -303,8 +295,7 @@ fn issuer() -> Type {
             "If `true`, the entry is for tokens without `iss`. Needs `jwksUrl`, `keys` or \
              `secret`.",
         )
-        .or(false)
-        .since(MIGRATION_LEVEL),
+        .or(false),
         Field::new(
             "jwksUrl",
             LONG_TEXT,
@@ -324,22 +315,19 @@ fn issuer() -> Type {
             Type::Secret(Protection::Sealed),
             "The secret of an issuer that signs with `HS256`, `HS384` or `HS512`, instead of \
              public keys. It must have at least 32 bytes.",
-        )
-        .since(SHARED_SECRET_LEVEL),
+        ),
         Field::new(
             "secretEncoding",
             Type::choice(&ENCODINGS),
             "`Base64` if the issuer decodes the secret before it signs.",
         )
-        .or("Text")
-        .since(SHARED_SECRET_LEVEL),
+        .or("Text"),
         Field::new(
             "tls",
             tls("the issuer's keys cannot be fetched until it does"),
             "The TLS settings for fetching keys, such as `caCertificates` for a private CA. \
              `hostname` applies only to the configured host.",
-        )
-        .since(LOGIN_OPTIONS_LEVEL),
+        ),
         Field::new(
             "algorithms",
             Type::choice(&algorithms).list(algorithms.len()),
@@ -418,7 +406,6 @@ fn access() -> Type {
             TEXT.list(ENTRIES_MAX),
             "The caller must be in one of these groups.",
         )
-        .since_if((has_spaced_group, "groups"), RENEWAL_LEVEL)
         .harmless(),
         Field::new(
             "consumers",
@@ -498,7 +485,7 @@ fn reference() -> Type {
 
 /// Returns the `policies` field of a route or a service.
 pub(crate) fn policies(doc: &'static str) -> Field {
-    Field::new("policies", reference().list(16), doc).since(POLICY_LEVEL)
+    Field::new("policies", reference().list(16), doc)
 }
 
 /// Returns the type of a `Policy` filter's settings.

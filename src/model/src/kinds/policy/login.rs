@@ -7,10 +7,9 @@ use std::time::Duration;
 use http::header::AUTHORIZATION;
 use serde_json::json;
 
+use super::parse::claimed_group;
 use super::parse::jwt::{claim_headers, safe_url, with_tls};
-use super::parse::{claimed_group, has_spaced_group};
 use crate::kinds::service::fields::tls;
-use crate::limits::{EXPIRY_LEVEL, LOGIN_LEVEL, RENEWAL_LEVEL};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::secret::secret;
@@ -127,7 +126,7 @@ fn renewal_type() -> Type {
     ])
 }
 
-fn later_fields() -> impl Iterator<Item = Field> {
+fn provider_fields() -> impl Iterator<Item = Field> {
     let fields = [
         Field::new(
             "renewal",
@@ -178,10 +177,7 @@ fn later_fields() -> impl Iterator<Item = Field> {
         "Whether `providerLogout` revokes the refresh token. At some providers, that ends the \
          user's other sessions too. Defaults to `true` if the provider has a logout page.",
     );
-    fields
-        .into_iter()
-        .map(|field| field.since(RENEWAL_LEVEL))
-        .chain([revoke.since(EXPIRY_LEVEL)])
+    fields.into_iter().chain([revoke])
 }
 
 pub(super) fn field() -> Field {
@@ -235,8 +231,7 @@ pub(super) fn field() -> Field {
             "The only groups that a session keeps. \
             Defaults to all, or to those that policies name if all would exceed a \
             cookie.",
-        )
-        .since_if((has_spaced_group, "groups"), RENEWAL_LEVEL),
+        ),
         Field::new(
             "claims",
             text().list(64),
@@ -260,13 +255,12 @@ pub(super) fn field() -> Field {
                afterwards.";
     Field::new(
         "oidc",
-        Type::object(fields.into_iter().chain(later_fields())),
+        Type::object(fields.into_iter().chain(provider_fields())),
         doc,
     )
     .reach(Reach::Cluster(
         "the provider's users would pass the `access` rules of all teams; refer to a shared policy",
     ))
-    .since(LOGIN_LEVEL)
 }
 
 /// Parses the field. The session keeps the claims that `access` needs.

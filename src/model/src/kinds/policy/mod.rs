@@ -30,7 +30,6 @@ use self::modifiers::PolicyOptions;
 use self::spec::PolicySpec;
 use super::columns::{Column, joined, names, off, or_dash};
 use super::{Declaration, KindInfo, Role};
-use crate::limits::POLICY_LEVEL;
 use crate::schema::cursor;
 use crate::schema::report::{FieldError, Parsed};
 
@@ -41,7 +40,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     aliases: &[],
     doc: "Checks and response processing that can be attached to rules, routes, services and \
           listeners: authentication, access control, rate limits, CORS and more.",
-    since: POLICY_LEVEL,
+    since: 0,
     if_deleted: Some("their requests get a 500 response"),
     is_delegable: true,
     columns: &[

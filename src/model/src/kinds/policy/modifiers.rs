@@ -17,7 +17,6 @@ use super::token_methods::{self, TokenMethods};
 use crate::kinds::route::fields::modifier as modifier_fields;
 use crate::kinds::route::parse::edits::{edit_fields, edits};
 use crate::kinds::route::parse::filters::modifier;
-use crate::limits::{APPLICATIONS_LEVEL, NAMESPACE_LEVEL};
 use crate::managed::ManagedBy;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
@@ -65,9 +64,7 @@ pub(super) fn limits_field() -> Field {
     let doc = "The maximum size of a request's body. It can only lower the limit of the rule or \
                the listener.";
     let size = Field::required("maxRequestBody", Type::Size, doc).harmless();
-    Field::new("limits", Type::object([size]), "Limits for each request.")
-        .harmless()
-        .since(NAMESPACE_LEVEL)
+    Field::new("limits", Type::object([size]), "Limits for each request.").harmless()
 }
 
 fn body_limit(section: &Cursor<'_>, report: &mut Report) -> Option<u64> {
@@ -82,9 +79,7 @@ fn body_limit(section: &Cursor<'_>, report: &mut Report) -> Option<u64> {
 
 pub(super) fn request_field() -> Field {
     let doc = "Changes request headers, as the filter of this name does.";
-    Field::new("requestHeaderModifier", modifier_fields([]), doc)
-        .reach(Reach::PastGuards)
-        .since(APPLICATIONS_LEVEL)
+    Field::new("requestHeaderModifier", modifier_fields([]), doc).reach(Reach::PastGuards)
 }
 
 pub(super) fn response_field() -> Field {
@@ -95,7 +90,6 @@ pub(super) fn response_field() -> Field {
         doc,
     )
     .harmless()
-    .since(APPLICATIONS_LEVEL)
 }
 
 pub(super) fn parse(

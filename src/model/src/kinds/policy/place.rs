@@ -3,7 +3,6 @@
 use crate::folding::{Folding, Reading, lower_case, readings};
 use crate::hostname::specificity;
 use crate::kinds::route::parse::matches::path_value;
-use crate::limits::PLACE_LEVEL;
 use crate::path::escaped_for_clients;
 use crate::schema::cursor::Cursor;
 use crate::schema::host::hostname_or_wildcard;
@@ -83,9 +82,7 @@ pub(super) fn field() -> Field {
         ),
     ];
     let doc = "Limits all sections to these requests, wherever the policy is attached.";
-    Field::new("appliesTo", Type::object(fields.map(Field::harmless)), doc)
-        .harmless()
-        .since(PLACE_LEVEL)
+    Field::new("appliesTo", Type::object(fields.map(Field::harmless)), doc).harmless()
 }
 
 pub(crate) fn prefix(text: &str) -> Result<String, String> {

@@ -4,7 +4,6 @@ use http::HeaderName;
 
 use super::parse::group;
 use crate::kinds::route::parse::matches::header_name;
-use crate::limits::{MODELS_LEVEL, QUOTA_LEVEL};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
@@ -116,8 +115,7 @@ pub(super) fn field() -> Field {
                 "includeUsage",
                 Type::Bool,
                 "Whether OpenAI's streams are asked to state their usage.",
-            )
-            .since(MODELS_LEVEL)]),
+            )]),
             "The tokens that a model's response states. Write at least `{}`.",
         ),
     ]);
@@ -159,7 +157,6 @@ pub(super) fn field() -> Field {
         fields,
         "An amount for each caller, which outlasts edits and restarts.",
     )
-    .since(QUOTA_LEVEL)
 }
 
 pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<QuotaSettings> {

@@ -9,7 +9,6 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::kinds::route::parse::matches::header_name;
-use crate::limits::{NAMESPACE_LEVEL, RENEWAL_LEVEL, SCRIPT_LEVEL};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::secret::secret;
@@ -151,8 +150,7 @@ fn example_type() -> Type {
             "certificate",
             certificate_type(),
             "The client's certificate. Defaults to none.",
-        )
-        .since(RENEWAL_LEVEL),
+        ),
         harmless(
             "secrets",
             Type::text(16 * 1024).map(64),
@@ -213,8 +211,7 @@ pub(super) fn field() -> Field {
         )
         .reach(Reach::Cluster(
             "the script would take CPU time from all teams; ask an admin for a shared policy",
-        ))
-        .since(RENEWAL_LEVEL),
+        )),
         harmless(
             "config",
             Type::Json.map(64),
@@ -234,8 +231,7 @@ pub(super) fn field() -> Field {
             "serviceNames",
             service.map(32),
             "Further services, each under the name that `httpCall` uses for it.",
-        )
-        .since(NAMESPACE_LEVEL),
+        ),
         harmless(
             "examples",
             example_type().list(32),
@@ -248,7 +244,6 @@ pub(super) fn field() -> Field {
         "A program in Luau that checks and changes requests and responses.",
     )
     .reach(Reach::PastGuards)
-    .since(SCRIPT_LEVEL)
 }
 
 pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Script> {

@@ -3,7 +3,6 @@
 use http::HeaderName;
 
 use crate::kinds::route::parse::matches::header_name;
-use crate::limits::TELEMETRY_LEVEL;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
@@ -139,7 +138,7 @@ pub(super) fn field() -> Field {
             "The response's headers to record.",
         ),
     ]);
-    field("telemetry", section, "Settings for logs and traces.").since(TELEMETRY_LEVEL)
+    field("telemetry", section, "Settings for logs and traces.")
 }
 
 pub(super) fn parse(section: &Cursor<'_>, report: &mut Report) -> Option<Telemetry> {

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::parse::jwt::{claim_headers, safe_url, with_tls};
 use crate::kinds::route::parse::matches::header_name;
 use crate::kinds::service::fields::tls;
-use crate::limits::{CALLERS_LEVEL, LEVEL_OF_0_8, LOGIN_OPTIONS_LEVEL};
+use crate::limits::LEVEL_OF_0_8;
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::secret::secret;
@@ -99,8 +99,7 @@ pub(super) fn place_fields() -> [Field; 4] {
         )
         .or("Authorization"),
         Field::new("cookie", TEXT, "A cookie that carries the token if neither `header` nor `queryParam` does."),
-        Field::new("queryParam", TEXT, "A query parameter that carries the token if `header` does not.")
-            .since(LOGIN_OPTIONS_LEVEL),
+        Field::new("queryParam", TEXT, "A query parameter that carries the token if `header` does not."),
         Field::new(
             "forward",
             Type::Bool,
@@ -165,9 +164,7 @@ pub(super) fn consumer_field() -> Field {
     let fields = own.into_iter().chain(place_fields()).map(Field::harmless);
     let doc =
         "Accepts the tokens that consumers sign with their `signingKeys`. Write at least `{}`.";
-    Field::new("consumerJwt", Type::object(fields), doc)
-        .harmless()
-        .since(CALLERS_LEVEL)
+    Field::new("consumerJwt", Type::object(fields), doc).harmless()
 }
 
 pub(super) fn introspection_field() -> Field {
@@ -211,7 +208,6 @@ pub(super) fn introspection_field() -> Field {
             "the provider's tokens would pass the `access` rules of all teams; refer to a shared policy",
         ))
         .confined()
-        .since(CALLERS_LEVEL)
 }
 
 /// Parses both fields. Returns their settings, and their entries for `jwt`.

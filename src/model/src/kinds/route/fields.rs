@@ -7,18 +7,10 @@ use serde_json::{Map, Value, json};
 pub(crate) use super::match_fields::headers;
 use super::match_fields::route_match;
 use super::parse::cors::ENTRY_BYTES_MAX;
-use super::parse::cors::is_of_application;
 use super::parse::edits::{edit_fields, query_fields};
 use super::parse::filters::{BACKEND_FILTER_TYPES, FilterType, PATH_MODIFIERS, SCHEMES, TYPES};
-use super::parse::matches::METHODS;
-use super::parse::rewrite::inserts_groups;
 use super::session;
 use crate::kinds::policy;
-use crate::limits::LISTENERS_LEVEL;
-use crate::limits::{
-    APPLICATIONS_LEVEL, BACKEND_REDIRECT_LEVEL, CLOUD_LEVEL, EDGE_LEVEL, NGINX_LEVEL, POLICY_LEVEL,
-};
-use crate::schema::document::Document;
 use crate::schema::{Field, Reach, Type};
 use crate::{Kind, units};
 
@@ -69,8 +61,7 @@ pub(super) fn spec() -> Type {
              400.",
         )
         .or(false)
-        .reach(Reach::PastGuards)
-        .since(APPLICATIONS_LEVEL),
+        .reach(Reach::PastGuards),
         Field::new(
             "literalPath",
             Type::Bool,
@@ -79,20 +70,18 @@ pub(super) fn spec() -> Type {
              policies.",
         )
         .or(false)
-        .reach(Reach::PastGuards)
-        .since(crate::limits::LITERAL_LEVEL),
+        .reach(Reach::PastGuards),
         Field::new(
             "notFound",
             Type::Bool,
             "If `true`, the rule has no backend, and requests that pass its policies get 404.",
         )
         .harmless()
-        .or(false)
-        .since(NGINX_LEVEL),
+        .or(false),
     ];
     let rules = parts.rules(own_fields);
     let rules = Field::new("rules", rules, RULES).harmless().or([json!({})]);
-    route(rules.since_if((inserts_groups, "replaceFullPath"), EDGE_LEVEL))
+    route(rules)
 }
 
 /// The description of the field `rules`.
@@ -100,10 +89,7 @@ pub(crate) const RULES: &str = "The rules, of which there must be at least one."
 
 /// Declares the field `listeners` of any kind of route.
 pub(crate) fn listeners(doc: &'static str) -> Field {
-    let is_long = |list: &Document<'_>| matches!(list, Document::Array(names) if names.len() > 32);
-    Field::new("listeners", Type::Name.list(1024), doc)
-        .reach(Reach::MatchedHost)
-        .since_if((is_long, "listeners"), LISTENERS_LEVEL)
+    Field::new("listeners", Type::Name.list(1024), doc).reach(Reach::MatchedHost)
 }
 
 /// Returns the type of a route spec with this field `rules`.
@@ -188,15 +174,10 @@ impl RuleParts {
             self.filters.contains(filter)
                 && (!is_of_backend || BACKEND_FILTER_TYPES.contains(filter))
         });
-        let names = allowed.clone().map(|(name, filter, _)| match filter {
-            FilterType::Policy => (*name, POLICY_LEVEL),
-            FilterType::QueryModifier => (*name, APPLICATIONS_LEVEL),
-            FilterType::RequestRedirect if is_of_backend => (*name, BACKEND_REDIRECT_LEVEL),
-            _ => (*name, 0),
-        });
+        let names = allowed.clone().map(|(name, ..)| *name);
         let tag = Field::required(
             "type",
-            Type::choice_since(names).planned(self.planned_filters),
+            Type::choice_of(names).planned(self.planned_filters),
             "The filter's type. Its settings are in the field with the corresponding name.",
         )
         .harmless();
@@ -275,8 +256,7 @@ pub(crate) fn modifier(more: impl IntoIterator<Item = Field>) -> Type {
             "A value with variables such as `{address}`, instead of `value`.",
         )
         .harmless()
-        .confidential()
-        .since(EDGE_LEVEL),
+        .confidential(),
     ]);
     let lists = [
         Field::new(
@@ -296,8 +276,7 @@ pub(crate) fn modifier(more: impl IntoIterator<Item = Field>) -> Type {
             self::header().list(ENTRIES_MAX),
             "The headers to set, unless the message has them.",
         )
-        .harmless()
-        .since(crate::limits::CALLERS_LEVEL),
+        .harmless(),
         Field::new(
             "remove",
             HEADER_NAME.list(ENTRIES_MAX),
@@ -354,8 +333,7 @@ fn redirect() -> Type {
             Type::text(2048),
             "The whole target, with placeholders, instead of the previous fields.",
         )
-        .harmless()
-        .since(NGINX_LEVEL),
+        .harmless(),
         Field::new(
             "statusCode",
             Type::Integer(301..=308),
@@ -387,12 +365,7 @@ pub(crate) fn prefix_options() -> [Field; 2] {
              paths.",
         ),
     ]
-    .map(|(name, doc)| {
-        Field::new(name, Type::Bool, doc)
-            .harmless()
-            .or(false)
-            .since(EDGE_LEVEL)
-    })
+    .map(|(name, doc)| Field::new(name, Type::Bool, doc).harmless().or(false))
 }
 
 pub(crate) fn cors() -> Type {
@@ -404,9 +377,7 @@ pub(crate) fn cors() -> Type {
             "allowOrigins",
             "The allowed origins, such as `https://app.example.com` or `https://*.example.com`, \
              or `*`. An application's origin, such as `capacitor://localhost`, has no wildcard.",
-        )
-        .containing_host()
-        .since_if((is_of_application, "allowOrigins"), NGINX_LEVEL),
+        ),
         Field::new(
             "allowCredentials",
             Type::Bool,
@@ -501,8 +472,7 @@ fn timeouts() -> Type {
             "The time without a byte after which a request or tunnel ends. Defaults to the \
              longest of the other two and the listener's `stream_idle_timeout`.",
         )
-        .harmless()
-        .since(APPLICATIONS_LEVEL),
+        .harmless(),
     ])
 }
 
@@ -521,10 +491,6 @@ fn retry() -> Type {
             "The maximum number of retries. With 0, not even the safe retries are made.",
         )
         .harmless()
-        .since_if(
-            (|attempts| attempts.to_json() == 0, "attempts"),
-            CLOUD_LEVEL,
-        )
         .or(1),
         Field::new(
             "backoff",
@@ -547,15 +513,7 @@ fn limits() -> Type {
 
 /// Declares a list of any methods.
 pub(crate) fn methods(name: &'static str, doc: &'static str) -> Field {
-    let is_new = |value: &Document<'_>| match value {
-        Document::Array(all) => all.len() > METHODS.len(),
-        other => other
-            .as_str()
-            .is_some_and(|text| text != "*" && METHODS.iter().all(|(known, _)| *known != text)),
-    };
-    Field::new(name, Type::text(32).list(64), doc)
-        .harmless()
-        .since_if((is_new, name), crate::limits::LITERAL_LEVEL)
+    Field::new(name, Type::text(32).list(64), doc).harmless()
 }
 
 /// Converts a list of methods to capital letters.

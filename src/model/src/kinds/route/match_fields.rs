@@ -3,7 +3,6 @@
 use super::fields::{ENTRIES_MAX, HEADER_NAME, HEADER_VALUE, PATH_BYTES_MAX};
 use super::go_syntax::respell_condition;
 use super::parse::matches::{METHODS, PATH_TYPES, VALUE_TYPES};
-use crate::limits::CALLERS_LEVEL;
 use crate::schema::{Field, Type};
 
 const NETWORKS_MAX: usize = 1024;
@@ -49,8 +48,7 @@ pub(super) fn route_match() -> Type {
             method().list(METHODS.len()),
             "Several methods, instead of `method`.",
         )
-        .harmless()
-        .since(CALLERS_LEVEL),
+        .harmless(),
         headers(),
         Field::new(
             "queryParams",
@@ -63,15 +61,13 @@ pub(super) fn route_match() -> Type {
             Type::text(64).list(NETWORKS_MAX),
             "The networks or addresses, one of which must contain the client's address.",
         )
-        .harmless()
-        .since(CALLERS_LEVEL),
+        .harmless(),
         Field::new(
             "body",
             field_condition().list(ENTRIES_MAX),
             "The conditions on a JSON body, which must all be met.",
         )
-        .harmless()
-        .since(CALLERS_LEVEL),
+        .harmless(),
     ])
 }
 

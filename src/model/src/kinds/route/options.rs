@@ -1,4 +1,4 @@
-//! The settings of a rule from feature level 21. [`Rule`](crate::spec::Rule) and
+//! The further settings of a rule. [`Rule`](crate::spec::Rule) and
 //! [`Filter`](crate::spec::Filter) are released types, so these settings are next to them.
 
 use std::collections::BTreeMap;

@@ -10,7 +10,6 @@ use siphasher::sip::SipHasher13;
 
 use super::parse::filters::modified_name;
 use crate::Name;
-use crate::limits::EDGE_LEVEL;
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
@@ -173,7 +172,6 @@ pub(super) fn field() -> Field {
         "Keeps each client on one endpoint.",
     )
     .harmless()
-    .since(EDGE_LEVEL)
 }
 
 /// Converts `cookieConfig` and `sessionName` of Gateway API 1.6, unless they contradict other fields.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::limits::{EDGE_LEVEL, FAILOVER_LEVEL};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
@@ -44,14 +43,10 @@ pub enum BalancingPolicy {
 }
 
 pub(super) fn declaration() -> Type {
-    let policies = POLICIES.map(|(name, policy)| match policy {
-        BalancingPolicy::RoundRobin => (name, 0),
-        _ => (name, EDGE_LEVEL),
-    });
     Type::object([
         Field::new(
             "policy",
-            Type::choice_since(policies).aliases(&[
+            Type::choice(&POLICIES).aliases(&[
                 ("least_conn", "LeastRequest"),
                 ("leastconn", "LeastRequest"),
             ]),
@@ -65,22 +60,19 @@ pub(super) fn declaration() -> Type {
             "The key of `ConsistentHash`: `address`, `host`, `path`, `consumer`, `header:NAME`, \
              `cookie:NAME`, `query:NAME`, `capture:NAME` or `claim:NAME`.",
         )
-        .harmless()
-        .since(EDGE_LEVEL),
+        .harmless(),
         Field::new(
             "slowStart",
             Type::duration("0s", "1h"),
             "The time in which the weight of a new or recovered endpoint rises from 10% to 100%.",
         )
-        .harmless()
-        .since(EDGE_LEVEL),
+        .harmless(),
         Field::new(
             "preferZone",
             Type::Bool,
             "Whether a node keeps requests in its own zone, as far as that overloads no endpoint.",
         )
-        .harmless()
-        .since(FAILOVER_LEVEL),
+        .harmless(),
     ])
 }
 

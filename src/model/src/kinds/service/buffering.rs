@@ -1,6 +1,5 @@
 //! The field `buffering` of a service.
 
-use crate::limits::BUFFERING_LEVEL;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
@@ -28,9 +27,7 @@ pub(super) fn field() -> Field {
     ]);
     let doc = "Keeps slow clients from occupying the backend. `{}` buffers both directions. Without it, \
                bodies are streamed.";
-    Field::new("buffering", directions, doc)
-        .harmless()
-        .since(BUFFERING_LEVEL)
+    Field::new("buffering", directions, doc).harmless()
 }
 
 pub(super) fn parse(field: &Cursor<'_>, report: &mut Report) -> Option<Buffering> {

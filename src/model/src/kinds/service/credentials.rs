@@ -7,7 +7,6 @@ use std::sync::Arc;
 use crate::header_value;
 use crate::kinds::route::parse::filters::RESERVED_HEADERS;
 use crate::kinds::route::parse::matches::header_name;
-use crate::limits::{FAILOVER_LEVEL, MODELS_LEVEL};
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::secret::secret;
@@ -89,8 +88,7 @@ pub(super) fn field() -> Field {
             Type::Bool,
             "Whether the active health check sends the headers too.",
         )
-        .harmless()
-        .since(MODELS_LEVEL),
+        .harmless(),
     ]);
     Field::new(
         "credentials",
@@ -98,7 +96,6 @@ pub(super) fn field() -> Field {
         "Secrets for the endpoints, whose own address then is the `Host`.",
     )
     .harmless()
-    .since(FAILOVER_LEVEL)
 }
 
 pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<BackendCredentials> {

@@ -1,7 +1,6 @@
 //! A service's `fallback` and `retryBuffer`.
 
 use crate::kinds::policy::place::{is_below, prefix};
-use crate::limits::{FAILOVER_LEVEL, MODELS_LEVEL};
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
@@ -65,8 +64,7 @@ pub(super) fn field() -> Field {
             Type::object(prefixes.map(Field::harmless)),
             "Another base path. Paths without the prefix stay as they are.",
         )
-        .harmless()
-        .since(MODELS_LEVEL),
+        .harmless(),
     ]);
     Field::new(
         "fallback",
@@ -74,7 +72,6 @@ pub(super) fn field() -> Field {
         "Another service, which is used if no endpoint can be reached or the breaker is open.",
     )
     .harmless()
-    .since(FAILOVER_LEVEL)
 }
 
 pub(super) fn buffer_field() -> Field {
@@ -85,7 +82,6 @@ pub(super) fn buffer_field() -> Field {
          is at most 32 MiB.",
     )
     .harmless()
-    .since(FAILOVER_LEVEL)
 }
 
 pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Failover> {

@@ -12,11 +12,6 @@ use crate::Kind;
 use crate::intent::{self, Intent};
 use crate::kinds::route::fields::{WEIGHT, header};
 use crate::kinds::{discovery, policy};
-use crate::limits::{
-    APPLICATIONS_LEVEL, DEPLOY_OPTIONS_LEVEL, DISCOVERY_LEVEL, HEALTH_CHECK_LEVEL, OVERLOAD_LEVEL,
-    TLS_LEVEL,
-};
-use crate::limits::{EXPECTED_BODY_LEVEL, FAILOVER_LEVEL, LISTENERS_LEVEL};
 use crate::schema::duration::format_duration;
 use crate::schema::{Field, Reach, Type};
 
@@ -28,10 +23,7 @@ const LIMIT_MAX: u32 = 1_000_000;
 const PERCENT: Type = Type::Integer(0..=100);
 
 pub(crate) fn spec() -> Type {
-    let protocols = PROTOCOLS.map(|protocol| {
-        let since = if protocol.is_over_tls() { TLS_LEVEL } else { 0 };
-        (protocol.as_str(), since)
-    });
+    let protocols = PROTOCOLS.map(|protocol| protocol.as_str());
     Type::object([
         Field::new(
             "endpoints",
@@ -41,11 +33,7 @@ pub(crate) fn spec() -> Type {
         .harmless(),
         Field::new(
             "protocol",
-            Type::choice_since(
-                protocols
-                    .into_iter()
-                    .chain([(options::TCP, LISTENERS_LEVEL), (options::UDP, crate::limits::UDP_LEVEL)]),
-            ),
+            Type::choice_of(protocols.into_iter().chain([options::TCP, options::UDP])),
             "The protocol of the endpoints: `h2c` is HTTP/2 without TLS, `https` is HTTP/1.1 with \
              TLS, `h2` is HTTP/2 with TLS, `tcp` is only for TCP and TLS routes, and `udp` for UDP routes.",
         )
@@ -59,8 +47,7 @@ pub(crate) fn spec() -> Type {
             ),
             "The TLS settings for `https` and `h2`.",
         )
-        .harmless()
-        .since(TLS_LEVEL),
+        .harmless(),
         options::proxy_protocol_field(),
         options::close_when_down_field(),
         options::host_header_field(),
@@ -75,8 +62,7 @@ pub(crate) fn spec() -> Type {
             Type::Bool,
             "Whether calls in gRPC-Web are translated to gRPC. Needs `h2c` or `h2`.",
         )
-        .harmless()
-        .since(FAILOVER_LEVEL),
+        .harmless(),
         Field::new(
             "loadBalancing",
             balancing::declaration(),
@@ -97,29 +83,25 @@ pub(crate) fn spec() -> Type {
             health_check(),
             "The checks that take endpoints out of use.",
         )
-        .harmless()
-        .since(HEALTH_CHECK_LEVEL),
+        .harmless(),
         Field::new(
             "limits",
             limits(),
             "The limits that each node applies to the service.",
         )
-        .harmless()
-        .since(OVERLOAD_LEVEL),
+        .harmless(),
         Field::new(
             "breaker",
             breaker(),
             "A circuit breaker, which refuses all requests while too many of them fail.",
         )
-        .harmless()
-        .since(OVERLOAD_LEVEL),
+        .harmless(),
         Field::new(
             "discovery",
             discovery::fields::selector(),
             "The instances in a service registry that become endpoints.",
         )
-        .reach(Reach::Registry)
-        .since(DISCOVERY_LEVEL),
+        .reach(Reach::Registry),
         policy::fields::policies("The policies that apply to all requests to the service."),
         intent::field(Intent::OF_SERVICES)
             .reach(Reach::Cluster("the service could publish a node's admin API")),
@@ -136,8 +118,7 @@ fn endpoint() -> Type {
             "The endpoint's address. A URL such as `http://web:8080` is also accepted if its \
              scheme agrees with `protocol`, and so is a socket such as `unix:/run/app.sock`.",
         )
-        .reach(Reach::Endpoint)
-        .since_if((options::is_socket, "unix:"), APPLICATIONS_LEVEL),
+        .reach(Reach::Endpoint),
         weight(),
         // The range is the same as in SRV records.
         Field::new(
@@ -147,8 +128,7 @@ fn endpoint() -> Type {
              may go to the next one.",
         )
         .harmless()
-        .or(0)
-        .since(DEPLOY_OPTIONS_LEVEL),
+        .or(0),
         zone(),
     ])
     .shorthand("address")
@@ -161,7 +141,6 @@ fn zone() -> Field {
         "The endpoint's zone, for `loadBalancing.preferZone`.",
     )
     .harmless()
-    .since(FAILOVER_LEVEL)
 }
 
 fn weight() -> Field {
@@ -280,7 +259,6 @@ fn active_check() -> Type {
             "A text that the first 64 KiB of the response's body must contain. Letter case matters.",
         )
         .harmless()
-        .since(EXPECTED_BODY_LEVEL)
         .only_for(HTTP),
         Field::new(
             "service",
@@ -295,8 +273,7 @@ fn active_check() -> Type {
             header().list(16),
             "Headers to send with `HTTP` and `GRPC` checks. The values are stored in plain text.",
         )
-        .harmless()
-        .since(DEPLOY_OPTIONS_LEVEL),
+        .harmless(),
         Field::new(
             "port",
             Type::Integer(1..=65_535),
@@ -365,8 +342,7 @@ fn passive_check() -> Type {
             "The statuses from 400 to 599 that count as errors. The list may be empty. If \
              `passive` is present without this field, 502 to 504 count.",
         )
-        .harmless()
-        .since(DEPLOY_OPTIONS_LEVEL),
+        .harmless(),
     ])
 }
 

@@ -1,4 +1,4 @@
-//! The settings of a service from feature level 21 on, which the released `ServiceSpec` lacks.
+//! The settings of a service that the released `ServiceSpec` lacks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,11 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::buffering::{self, Buffering};
 use super::{balancing, credentials, failover};
-use crate::limits::{
-    APPLICATIONS_LEVEL, DRAIN_LEVEL, KUBERNETES_LEVEL, LISTENERS_LEVEL, SITES_LEVEL,
-};
 use crate::schema::cursor::{Cursor, Object};
-use crate::schema::document::Document;
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach, Type};
 use crate::spec::{BackendCredentials, Failover, ServiceSpec, Variable};
@@ -158,10 +154,6 @@ pub fn socket_path(address: &str) -> Option<&str> {
         .filter(|path| path.starts_with('/'))
 }
 
-pub(super) fn is_socket(address: &Document<'_>) -> bool {
-    address.as_str().and_then(socket_path).is_some()
-}
-
 /// Checks that a socket's path has only one spelling, because lists of sockets compare it as text.
 pub(crate) fn check_socket(path: &str) -> Result<(), String> {
     if path.len() > SOCKET_BYTES_MAX {
@@ -194,23 +186,18 @@ pub(super) fn proxy_protocol_field() -> Field {
         "For `tcp`. The PROXY header that reports the client's address to an endpoint.",
     )
     .harmless()
-    .since(LISTENERS_LEVEL)
 }
 
 pub(super) fn close_when_down_field() -> Field {
     let doc = "For `tcp`. Whether open connections are reset if their endpoint is removed or \
                stops being healthy.";
-    Field::new("closeWhenDown", Type::Bool, doc)
-        .harmless()
-        .since(SITES_LEVEL)
+    Field::new("closeWhenDown", Type::Bool, doc).harmless()
 }
 
 pub(super) fn wait_field() -> Field {
     let doc = "The time for which a request waits if no endpoint is usable or accepts a connection, \
                instead of failing immediately.";
-    Field::new("waitForEndpoint", Type::duration("1s", "5m"), doc)
-        .harmless()
-        .since(DRAIN_LEVEL)
+    Field::new("waitForEndpoint", Type::duration("1s", "5m"), doc).harmless()
 }
 
 pub(super) fn alt_names_field() -> Field {
@@ -221,7 +208,6 @@ pub(super) fn alt_names_field() -> Field {
          only sent.",
     )
     .harmless()
-    .since(KUBERNETES_LEVEL)
 }
 
 fn alt_names(service: &Object<'_>, report: &mut Report) -> Option<Vec<String>> {
@@ -253,7 +239,6 @@ pub(super) fn host_header_field() -> Field {
     )
     .harmless()
     .or("Client")
-    .since(APPLICATIONS_LEVEL)
 }
 
 pub(super) fn files_field() -> Field {
@@ -270,16 +255,14 @@ pub(super) fn files_field() -> Field {
             Type::Integer(200..=404),
             "The file's status, 200 or 404. Defaults to 200.",
         )
-        .harmless()
-        .since(SITES_LEVEL),
+        .harmless(),
         Field::new(
             "skipAssets",
             Type::Bool,
             "Whether a missing name with an extension gets 404 instead of the file, unless the \
              client accepts HTML.",
         )
-        .harmless()
-        .since(SITES_LEVEL),
+        .harmless(),
     ])
     .shorthand("file")
     .respelled_by(name_service);
@@ -300,8 +283,7 @@ pub(super) fn files_field() -> Field {
             "The extensions to try for a path that names no file. With `[html]`, `/about` serves \
              `about.html`.",
         )
-        .harmless()
-        .since(SITES_LEVEL),
+        .harmless(),
         Field::new(
             "fallback",
             fallback,
@@ -316,7 +298,6 @@ pub(super) fn files_field() -> Field {
         "A directory on each node, instead of endpoints.",
     )
     .reach(Reach::Endpoint)
-    .since(APPLICATIONS_LEVEL)
 }
 
 /// Reads a fallback without a leading slash as a service.

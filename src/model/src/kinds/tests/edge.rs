@@ -1,10 +1,9 @@
-//! Tests the fields of feature level 17.
+//! Tests the fields for balancing, sessions, error pages, templates and sub-paths.
 
 use serde_json::{Value, json};
 
 use crate::Kind;
 use crate::schema::respell::respelled;
-use crate::spec::feature_level;
 
 fn rule(fields: &Value) -> (Kind, Value) {
     (Kind::Route, json!({"rules": [fields]}))
@@ -52,44 +51,27 @@ fn registry(routes: &Value) -> (Kind, Value) {
 }
 
 #[test]
-fn only_the_new_features_need_the_level() {
+fn correct_settings_are_accepted() {
     let prefix = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"});
-    for ((kind, spec), level) in [
-        (balancing(&json!({"policy": "RoundRobin"})), 0),
-        (balancing(&json!({"policy": "PeakEwma"})), 17),
-        (balancing(&json!({"slowStart": "1s"})), 17),
-        (session(&json!({})), 17),
-        (template("{claim:/a/b} {time.unixMillis}"), 17),
-        (page(&json!([404, "500-599"])), 17),
-        (
-            rewrite(
-                "PathPrefix",
-                "/a",
-                &json!({"path": prefix, "sendPrefix": false}),
-            ),
-            17,
+    for (kind, spec) in [
+        balancing(&json!({"policy": "RoundRobin"})),
+        balancing(&json!({"policy": "PeakEwma"})),
+        balancing(&json!({"slowStart": "1s"})),
+        session(&json!({})),
+        template("{claim:/a/b} {time.unixMillis}"),
+        page(&json!([404, "500-599"])),
+        rewrite(
+            "PathPrefix",
+            "/a",
+            &json!({"path": prefix, "sendPrefix": false}),
         ),
-        (
-            rewrite("RegularExpression", "/(?<a>.*)", &full_path("/{a}")),
-            17,
-        ),
-        (
-            rewrite("RegularExpression", "/(.*){2}", &full_path("/a")),
-            0,
-        ),
-        (rewrite("PathTemplate", "/{a}", &full_path("/{a}")), 0),
-        (registry(&json!({"restorePrefix": true})), 17),
-        (
-            registry(&json!({"service": {"loadBalancing": {"policy": "LeastRequest"}}})),
-            17,
-        ),
+        rewrite("RegularExpression", "/(?<a>.*)", &full_path("/{a}")),
+        rewrite("RegularExpression", "/(.*){2}", &full_path("/a")),
+        rewrite("PathTemplate", "/{a}", &full_path("/{a}")),
+        registry(&json!({"restorePrefix": true})),
+        registry(&json!({"service": {"loadBalancing": {"policy": "LeastRequest"}}})),
     ] {
         assert_eq!((kind.info().validate)(&spec).err(), None);
-        assert_eq!(
-            feature_level(kind, spec.to_string().as_bytes()),
-            level,
-            "{spec}"
-        );
     }
 }
 

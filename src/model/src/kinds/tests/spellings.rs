@@ -4,7 +4,6 @@ use serde_json::{Value, json};
 
 use crate::Kind;
 use crate::schema::respell::respelled;
-use crate::spec::feature_level;
 
 fn yaml(text: &str) -> Value {
     serde_norway::from_str(text).unwrap()
@@ -211,37 +210,29 @@ fn warnings_are_true() {
 }
 
 #[test]
-fn host_names_with_underscores_need_level_14() {
+fn host_names_may_have_underscores() {
     let table = [
-        (Kind::Service, "endpoints: ['shop_web_1:80']", 14),
-        (Kind::Service, "healthCheck: {active: {host: a_b}}", 14),
-        (Kind::Service, "{protocol: h2, tls: {hostname: a_b}}", 14),
-        (Kind::Service, "healthCheck: {active: {path: /a_b}}", 5),
-        (Kind::Route, "hostnames: [a_b.example]", 14),
-        (Kind::Route, "rules: [{backendRefs: shop_web}]", 0),
+        (Kind::Service, "endpoints: ['shop_web_1:80']"),
+        (Kind::Service, "healthCheck: {active: {host: a_b}}"),
+        (Kind::Service, "{protocol: h2, tls: {hostname: a_b}}"),
+        (Kind::Service, "healthCheck: {active: {path: /a_b}}"),
+        (Kind::Route, "hostnames: [a_b.example]"),
+        (Kind::Route, "rules: [{backendRefs: shop_web}]"),
         (
             Kind::Route,
             "rules: [{filters: [{type: URLRewrite, urlRewrite: {hostname: a_b}}]}]",
-            14,
         ),
-        (
-            Kind::Policy,
-            "cors: {allowOrigins: ['http://my_app:3000']}",
-            14,
-        ),
+        (Kind::Policy, "cors: {allowOrigins: ['http://my_app:3000']}"),
         (
             Kind::Discovery,
             "{type: Consul, addresses: ['http://my_consul_1']}",
-            14,
         ),
         (
             Kind::Discovery,
             "{type: Consul, addresses: ['http://c'], routes: {hostnames: ['{service}.a_b']}}",
-            14,
         ),
     ];
-    for (kind, typed, level) in table {
-        let stored = admit(kind, typed).unwrap().0.to_string();
-        assert_eq!(feature_level(kind, stored.as_bytes()), level, "{typed}");
+    for (kind, typed) in table {
+        assert_eq!(admit(kind, typed).err(), None, "{typed}");
     }
 }

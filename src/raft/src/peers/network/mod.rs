@@ -92,7 +92,6 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             member: member.clone(),
             is_for_heartbeats: false,
             link: LearnerLink::default(),
-            quiet_until: None,
             streams: Default::default(),
             append_bytes: APPEND_BYTES_START,
         }
@@ -114,8 +113,6 @@ pub(crate) struct Network {
     member: Member,
     is_for_heartbeats: bool,
     link: LearnerLink,
-    /// The end of the pause that lets a node before version 0.5.0 leave a leader without a quorum.
-    quiet_until: Option<Instant>,
     /// The streams on the connections for control and for entries.
     streams: [AppendStream; 2],
     /// The current limit on the size of an append.
@@ -128,6 +125,8 @@ impl Network {
     }
 
     fn peer(&self) -> Result<Arc<Peer>, RPCError<TypeConfig>> {
+        let version = self.node.identity.check_version(self.target);
+        version.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
         // openraft keeps a client when its member moves.
         let membership = self.node.tiers.membership();
         let address = &membership
@@ -299,11 +298,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc.entries.truncate(count);
         let peer = self.peer()?;
         let timing = &self.node.timing;
-        let lease = timing.lease();
         let lacks_quorum = !self.node.tiers.leads(timing);
-        if lacks_quorum && self.quiet_until > Some(Instant::now()) {
-            return Err(withheld("the voter's lease must expire"));
-        }
 
         let previous = rpc.prev_log_id;
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
@@ -323,8 +318,6 @@ impl RaftNetworkV2<TypeConfig> for Network {
         };
         let response = self.send_append(&peer, request).await;
         let response = response.map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
-        let needs_silence = lacks_quorum && self.is_for_heartbeats && !response.knows_lacks_quorum;
-        self.quiet_until = needs_silence.then(|| Instant::now() + lease * 3);
         let is_excluded = is_numbered && response.is_excluded;
         let response = wire::read_append_response(response, previous, last).map_err(malformed)?;
         let is_conflict = matches!(response, Err(AppendError::Conflict { .. }));

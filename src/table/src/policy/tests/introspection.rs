@@ -42,7 +42,7 @@ async fn requests_share_a_call_and_random_tokens_are_limited() {
         policy,
         options: None,
         checks: &Checks::default(),
-        feature_level: 0,
+        is_upgraded: false,
         services: Some(&provider),
     };
     let all = async |count: usize, request: fn(usize) -> (String, u8)| {

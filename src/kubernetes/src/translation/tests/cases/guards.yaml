@@ -25,13 +25,10 @@
 - resources Route == k8s_shop_admin k8s_shop_site
 - object RequestPolicy key /status/conditions/0/status == True
 ---
-# Older members would serve a detached route, so it waits for its feature level.
-- level: 36
+# A route that never had a listener is detached too.
 - Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}
 - HTTPRoute admin: {parentRefs: [{name: edge, sectionName: gone}], rules: [{backendRefs: [{name: web, port: 80}]}]}
   annotations: {raftgate.internal/policies: key}
-- resources Route == none
-- level: 37
 - resources Route == k8s_shop_admin--_detached
 - GET http://shop.test/ => 404
 ---

@@ -17,14 +17,6 @@
 - GET http://other.test/ => to web
 - report Ingress canary => in its namespace has that path
 ---
-# A higher feature level applies without a change of the Ingress.
-- level: 27
-- Ingress moved: {ingressClassName: x, rules: [{host: shop.test}]}
-  annotations: {nginx.ingress.kubernetes.io/permanent-redirect: "https://new.test/?from=$host"}
-- GET http://shop.test/ => 500
-- level: 29
-- GET http://shop.test/ => 301
----
 # The class comes from the spec, the annotation or the default.
 - Ingress app: {rules: [{host: shop.test, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {name: http}}}}]}}]}
 - resources Listener == k8s_ingress-http k8s_ingress-https

@@ -225,15 +225,12 @@
 - patch BackendPolicy port: {spec: {tls: {hostname: web.test}}}
 - GET http://shop.test/ => 500
 ---
-# A BackendPolicy's field waits for its feature level.
-- level: 48
+# A BackendPolicy sets a service's `buffering`.
 - restart: {policies: {}}
 - Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}
 - HTTPRoute app: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: web, port: 80}]}]}
 - BackendPolicy all: {targetRefs: [{kind: Service, name: web}], buffering: {}}
-- object BackendPolicy all /status/conditions/0/message => raise-feature-level 49
 - GET http://shop.test/ => to web
-- level: 49
 - resource Service k8s_shop_web_80 => buffering
 ---
 # The standard filter becomes a policy. The parts that are not supported refuse.

@@ -198,8 +198,7 @@
 - status TLSRoute taken => !Accepted(Conflicted)
 - resources TLSRoute => k8s_shop_taken--_refused0000
 ---
-# The fields of Gateway API 1.7. Older members cannot read 0 attempts.
-- level: 30
+# The fields of Gateway API 1.7.
 - Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}
 - HTTPRoute app:
     parentRefs: [{name: edge}]
@@ -208,9 +207,7 @@
     - {sessionPersistence: {type: Cookie, cookie: {name: cart, path: /, lifetimeType: Session}}, backendRefs: *web}
     - {sessionPersistence: {type: Header, header: {name: x-cart}}, backendRefs: *web}
 - status HTTPRoute app == edge[Accepted ResolvedRefs]
-- resource Route k8s_shop_app /rules/0/retry == absent
 - resource Route k8s_shop_app /rules/1/sessionPersistence/cookie/name == cart
-- level: 31
 - resource Route k8s_shop_app /rules/0/retry/attempts == 0
 - GET http://shop.test/ => to web
 ---

@@ -19,7 +19,6 @@ use crate::kinds::route::parse::cors::method;
 use crate::kinds::route::parse::matches::header_name;
 use crate::kinds::route::parse::{backend, cors};
 use crate::schema::cursor::{Cursor, Object};
-use crate::schema::document::Document;
 use crate::schema::report::Report;
 use crate::spec::ClaimPath;
 use crate::spec::{
@@ -399,13 +398,6 @@ pub(super) fn claimed_group(text: &str) -> Result<Box<str>, &'static str> {
         "a group name must consist of visible ASCII characters and inner spaces, without commas; \
          `access` can match other names through `claims`",
     )
-}
-
-/// Returns true if a list of groups has a name with a space.
-pub(super) fn has_spaced_group(groups: &Document<'_>) -> bool {
-    let groups = groups.to_json();
-    let mut names = groups.as_array().into_iter().flatten();
-    names.any(|it| it.as_str().is_some_and(|it| it.contains(' ')))
 }
 
 fn security_headers(cursor: &Cursor<'_>, report: &mut Report) -> Option<SecurityHeaders> {

@@ -11,7 +11,7 @@ use crate::schema::cursor::{Cursor, Object, Pointer};
 use crate::schema::host;
 use crate::schema::report::{Report, shown};
 use crate::spec::{Cors, Listed, Origin, OriginHost, OriginPattern, Origins};
-use crate::spec::{Document, Filter, RouteMatch, Rule};
+use crate::spec::{Filter, RouteMatch, Rule};
 
 /// The maximum length of an origin or a header name.
 pub(crate) const ENTRY_BYTES_MAX: usize = 253;
@@ -194,11 +194,6 @@ fn has_own_scheme(origin: &str) -> bool {
             .any(|it| scheme.eq_ignore_ascii_case(it));
         !is_web && is_name(scheme) && is_name(host)
     })
-}
-
-/// Returns true if an entry of `allowOrigins` has its own scheme.
-pub(crate) fn is_of_application(entry: &Document<'_>) -> bool {
-    entry.as_str().is_some_and(has_own_scheme)
 }
 
 /// Parses an origin pattern (Gateway API's `CORSOrigin`, except a bare `*`). The host is

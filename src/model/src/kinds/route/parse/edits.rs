@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use super::filters::parts_of;
 use crate::kinds::route::options::{CookieEdit, HeaderEdits, Parameter, QueryModifier};
-use crate::limits::APPLICATIONS_LEVEL;
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::{Field, Type, host};
@@ -84,7 +83,6 @@ pub(crate) fn edit_fields() -> [Field; 2] {
             "Replaces the start of `Location`. The first entry that matches applies.",
         ),
     ]
-    .map(|field| field.since(APPLICATIONS_LEVEL))
 }
 
 pub(super) fn query(

@@ -3,7 +3,7 @@
 use crate::path::{self, EscapedSlashes};
 use crate::schema::cursor::Object;
 use crate::schema::report::Report;
-use crate::spec::{Document, PathMatchType, RouteMatch};
+use crate::spec::{PathMatchType, RouteMatch};
 use crate::template::{Template, parameter_name};
 
 /// Normalises a `replaceFullPath` value. `{name}` inserts a captured parameter, so every match in
@@ -40,31 +40,6 @@ pub(super) fn check_capture(name: &str, matches: Option<&[RouteMatch]>) -> Resul
              PathTemplate), or a group of its RegularExpression"
         )),
     }
-}
-
-/// Returns true if a rule matches an expression, and inserts captures into a path.
-pub(crate) fn inserts_groups(rule: &Document<'_>) -> bool {
-    fn has(value: &Document<'_>, name: &str, test: fn(&str) -> bool) -> bool {
-        match value {
-            Document::Object(fields) => fields.iter().any(|(own, value)| {
-                (own == name && value.as_str().is_some_and(test)) || has(value, name, test)
-            }),
-            Document::Array(values) => values.iter().any(|value| has(value, name, test)),
-            _ => false,
-        }
-    }
-    fn field<'d>(object: &'d Document<'d>, name: &str) -> Option<&'d Document<'d>> {
-        match object {
-            Document::Object(fields) => fields.get(name),
-            _ => None,
-        }
-    }
-    let Some(Document::Array(matches)) = field(rule, "matches") else {
-        return false;
-    };
-    let mut paths = matches.iter().filter_map(|found| field(found, "path"));
-    paths.any(|path| has(path, "type", |text| text == "RegularExpression"))
-        && has(rule, "replaceFullPath", |text| text.contains('{'))
 }
 
 /// Reads `sendPrefix` and `restorePrefix`. If there is a `problem`, it is reported for each one that
