@@ -52,10 +52,4 @@ impl Snapshot {
             .enumerate()
             .find_map(|(index, it)| Some((index, it.spec()?.cache.as_ref()?)))
     }
-
-    /// Returns true if a policy has a cache, whether or not it is enabled.
-    pub fn has_cache(&self, policy: &Name) -> bool {
-        self.policy_spec(policy)
-            .is_some_and(|it| it.cache.is_some())
-    }
 }

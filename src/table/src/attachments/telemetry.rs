@@ -67,12 +67,6 @@ impl Snapshot {
         )
     }
 
-    /// Returns true if a policy has the section `telemetry`.
-    pub fn has_telemetry(&self, policy: &Name) -> bool {
-        self.policy_spec(policy)
-            .is_some_and(|spec| spec.telemetry.is_some())
-    }
-
     /// Returns each policy's name with its `telemetry` section.
     pub fn telemetry_sections(&self) -> impl Iterator<Item = (&Name, &Telemetry)> {
         let all = self.policies.listed.iter();

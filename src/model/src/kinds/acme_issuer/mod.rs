@@ -11,7 +11,6 @@ use serde_json::Value;
 use self::spec::AcmeIssuerSpec;
 use super::columns::{Column, names, or_dash};
 use super::{Declaration, KindInfo, Role};
-use crate::limits::ACME_LEVEL;
 use crate::schema::cursor;
 use crate::schema::report::{FieldError, Parsed};
 
@@ -21,7 +20,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     plural: "acmeissuers",
     aliases: &["issuer", "issuers"],
     doc: "A certificate authority from which the cluster obtains and renews certificates.",
-    since: ACME_LEVEL,
+    since: 0,
     if_deleted: Some("they cannot order certificates from it"),
     is_delegable: false,
     columns: &[
