@@ -36,7 +36,7 @@ use self::issuer_keys::check_issuer_keys;
 pub use self::placeholders::check_placeholders;
 use self::placeholders::check_unmasked;
 pub use self::scripts::may_have_script;
-pub use self::sealing::{Admitted, Sealer};
+pub use self::sealing::{Sealer, ValidCertificate};
 
 /// The JSON pointer of the CA certificates in a service spec.
 const CA_CERTIFICATES: &str = "/tls/caCertificates";
@@ -68,7 +68,7 @@ pub enum Content {
     /// A service.
     Service(Box<ServiceSpec>),
     /// A certificate, and its own chain if it has one.
-    Certificate(CertificateResource, Option<Box<Admitted>>),
+    Certificate(CertificateResource, Option<Box<ValidCertificate>>),
     /// An issuer of certificates.
     AcmeIssuer(Box<AcmeIssuerSpec>),
     /// A registry.

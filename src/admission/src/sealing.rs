@@ -41,7 +41,7 @@ pub struct Sealer {
 
 /// A validated certificate.
 #[derive(Debug)]
-pub struct Admitted {
+pub struct ValidCertificate {
     /// The document, with its private key sealed.
     pub(crate) document: Value,
     /// The parsed certificate chain.
@@ -72,7 +72,7 @@ impl Sealer {
         &self,
         key: &ResourceKey,
         document: &Value,
-    ) -> Result<Admitted, Vec<FieldError>> {
+    ) -> Result<ValidCertificate, Vec<FieldError>> {
         let spec = parse_certificate(document)?.spec;
         let chain = Chain::admit(&spec.certificate).map_err(field_errors)?;
         let stored = self.stored(key);
@@ -98,7 +98,7 @@ impl Sealer {
             None
         };
         let document = Value::Object(fields);
-        Ok(Admitted {
+        Ok(ValidCertificate {
             document,
             chain,
             is_default: spec.is_default,

@@ -34,7 +34,7 @@ const STALL_TIME: Duration = Duration::from_secs(300);
 
 /// The results of this node's schedule.
 #[derive(Debug, Default)]
-struct Outcome {
+struct ScheduleResults {
     succeeded_at: Option<Timestamp>,
     failure: Option<String>,
 }
@@ -55,7 +55,7 @@ pub struct Backups {
     live: Arc<Live>,
     settings: Settings,
     data_dir: Option<PathBuf>,
-    schedule: watch::Sender<Outcome>,
+    schedule: watch::Sender<ScheduleResults>,
     /// The time at which this node last completed a backup.
     last_sent: watch::Sender<Option<Timestamp>>,
 }
@@ -72,7 +72,7 @@ pub async fn run(weak: Weak<Backups>, node: Node) {
         if config != scheduled {
             scheduled.clone_from(&config);
             due = Instant::now();
-            backups.schedule.send_replace(Outcome::default());
+            backups.schedule.send_replace(ScheduleResults::default());
         }
         // Earlier backups have their secrets under the retired key, so one follows each rotation.
         let is_rotating = node.rotation().is_some();
@@ -207,7 +207,7 @@ impl Backups {
             return Ok(Duration::ZERO);
         }
         let succeeded_at = Some(Timestamp::of(std::time::SystemTime::now() - age));
-        self.schedule.send_replace(Outcome {
+        self.schedule.send_replace(ScheduleResults {
             succeeded_at,
             failure: None,
         });

@@ -51,7 +51,7 @@ pub mod wire;
 
 pub use self::addresses::EndpointId;
 pub use self::body::body_copy::{BodyCopy, CopyWatch};
-pub use self::body::budget::{Account, Budgets, Shortage};
+pub use self::body::budget::{Budgets, Payer, Shortage};
 pub use self::body::client_body::{ClientBody, ClientBodyError, GoAhead, Remainder, StreamBody};
 pub use self::body::replay::{Keep, Replay};
 pub use self::body::store::{Cursor, Store};

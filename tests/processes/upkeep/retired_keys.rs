@@ -1,6 +1,6 @@
 //! Tests that a finished rotation leaves nothing that a retired encryption key could decrypt.
 
-use raftgate_model::acme::Account;
+use raftgate_model::acme::AcmeAccount;
 use raftgate_model::limits::{FEATURE_LEVEL_MAX, LEVEL_OF_0_8};
 use raftgate_model::{Command, CommandBody, State, StatusChanges, Stored as _, Timestamp};
 use raftgate_raft::store::{self, Payload, StoreOptions};
@@ -42,12 +42,12 @@ impl Machines {
 
     /// Restores the first machine from its own backup, with an ACME account added.
     async fn add_acme_account(&mut self) {
-        let key = Account::key("ca");
+        let key = AcmeAccount::key("ca");
         let sealed = self
             .keys()
             .keyring()
             .seal(secret_location(&key), "account", None);
-        let account = Account {
+        let account = AcmeAccount {
             credentials: vec![sealed.unwrap()],
             thumbprint: String::new(),
             email: None,
@@ -106,10 +106,10 @@ async fn no_backup_snapshot_or_log_has_a_secret_under_a_retired_key() {
         let past = late.at(entry.revision);
         assert_eq!(past.as_ref().map(State::digest), Some(entry.digest));
     }
-    let account = Account::read(late.status(), "ca").unwrap();
+    let account = AcmeAccount::read(late.status(), "ca").unwrap();
     let secret = open_copies(
         machines.keys().keyring(),
-        &Account::key("ca"),
+        &AcmeAccount::key("ca"),
         &account.credentials,
     );
     assert_eq!(**secret.unwrap(), *b"account");

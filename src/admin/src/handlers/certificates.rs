@@ -6,7 +6,7 @@ use axum::extract::Request;
 use http::StatusCode;
 use raftgate_api::{self as api, CertificateState, field_names};
 use raftgate_identity::secrets::Keyring;
-use raftgate_model::acme::{Account, Pause, RenewalRequest, Schedule, ordered_hosts};
+use raftgate_model::acme::{AcmeAccount, Pause, RenewalRequest, Schedule, ordered_hosts};
 use raftgate_model::kinds::columns::joined;
 use raftgate_model::{Kind, ResourceKey, State, Status, Stored as _, Timestamp, hostname};
 use raftgate_table::acme::{Attempt, Issuer, Wait, Wanted, account_url};
@@ -107,7 +107,7 @@ pub(crate) async fn replace_account(Admitted(shared, call): Admitted, request: R
         .acme_issuers()
         .filter(|it| it.account_id == account_id);
     let issuers = sharing.map(|it| it.name.to_string()).collect();
-    let mut documents = vec![Account::remove(&account_id)];
+    let mut documents = vec![AcmeAccount::remove(&account_id)];
     let ids = offload(usize::MAX, move || Ok(to_order_again(&table, &account_id))).await?;
     documents.extend(ids.iter().map(|id| RenewalRequest {}.put(id)));
     write_status(&shared, &call, documents).await?;

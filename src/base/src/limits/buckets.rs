@@ -73,7 +73,7 @@ pub(super) struct Charge {
 
 /// The result of charging a request to a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Outcome {
+pub(super) struct ChargeResult {
     pub(super) passes: bool,
     /// The time at which the bucket will be full.
     pub(super) full_at: u64,
@@ -159,7 +159,7 @@ impl Buckets {
     }
 
     /// Charges one request to the bucket for `key` if the bucket has enough capacity.
-    pub(super) fn take(&self, key: u64, charge: Charge, now: u64) -> Outcome {
+    pub(super) fn take(&self, key: u64, charge: Charge, now: u64) -> ChargeResult {
         loop {
             let (set, way) = self.claim(key, now);
             let present = set.full_at[way].load(SeqCst);
@@ -179,7 +179,7 @@ impl Buckets {
             // A full bucket always allows one request, even if the request's cost exceeds the
             // capacity.
             if begins > now && full_at > now.saturating_add(charge.fills_within) {
-                return Outcome {
+                return ChargeResult {
                     passes: false,
                     full_at: begins,
                     is_urgent: false,
@@ -196,7 +196,7 @@ impl Buckets {
                 .saturating_add(charge.cost);
             let index = Buckets::set_of(key);
             self.unsent.set(index);
-            return Outcome {
+            return ChargeResult {
                 passes: true,
                 full_at,
                 is_urgent: unsent > charge.urgent_above && self.urgent.set(index),

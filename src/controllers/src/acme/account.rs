@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use instant_acme::{AccountBuilder, ExternalAccountKey, NewAccount};
 use raftgate_model::Stored as _;
-use raftgate_model::acme::Account;
+use raftgate_model::acme::AcmeAccount;
 use raftgate_model::spec::AccountBinding;
 use zeroize::Zeroizing;
 
@@ -20,8 +20,10 @@ fn builder(job: &Job) -> AccountBuilder {
 /// Returns the stored account, unless there is none or its key is lost.
 pub(super) async fn open(job: &Job) -> Result<Option<instant_acme::Account>, Failure> {
     let id = &job.work.issuer.account_id;
-    let credentials = Account::read(&job.context.status(), id).and_then(|stored| {
-        let text = job.context.open(&Account::key(id), &stored.credentials)?;
+    let credentials = AcmeAccount::read(&job.context.status(), id).and_then(|stored| {
+        let text = job
+            .context
+            .open(&AcmeAccount::key(id), &stored.credentials)?;
         serde_json::from_str(&text).ok()
     });
     match credentials {
@@ -38,7 +40,7 @@ pub(super) async fn open_or_create(job: &Job) -> Result<instant_acme::Account, F
     let Some(account) = open(job).await? else {
         return with_fresh_nonce(async || create(job, &contact).await).await;
     };
-    let stored = || Account::read(&job.context.status(), id);
+    let stored = || AcmeAccount::read(&job.context.status(), id);
     if stored().is_some_and(|stored| stored.email != *email) {
         match (account.update_contacts(&contact).await, stored()) {
             (Ok(()), Some(mut stored)) => {
@@ -56,7 +58,7 @@ pub(super) async fn open_or_create(job: &Job) -> Result<instant_acme::Account, F
 
 /// Removes an account that the CA no longer knows. The caller must have the account's turn.
 pub(super) async fn forget(job: &Job) -> Result<(), Failure> {
-    let removal = Account::remove(&job.work.issuer.account_id);
+    let removal = AcmeAccount::remove(&job.work.issuer.account_id);
     Ok(job.context.write(vec![removal]).await?)
 }
 
@@ -84,8 +86,8 @@ async fn create(job: &Job, contact: &[&str]) -> Result<instant_acme::Account, Fa
     let created = builder(job).create(&request, issuer.spec.server.clone(), binding.as_ref());
     let (account, credentials) = created.await?;
     let text = Zeroizing::new(serde_json::to_string(&credentials).map_err(Failure::interrupted)?);
-    let stored = Account {
-        credentials: context.seal(&Account::key(id), &text)?,
+    let stored = AcmeAccount {
+        credentials: context.seal(&AcmeAccount::key(id), &text)?,
         thumbprint: account.key_thumbprint().to_owned(),
         email: issuer.spec.email.clone(),
     };

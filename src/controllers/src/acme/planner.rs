@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use raftgate_identity::secrets::rotation::update_copies;
 use raftgate_model::Stored;
-use raftgate_model::acme::{Account, Issued, Order, SealedCopies};
+use raftgate_model::acme::{AcmeAccount, Issued, Order, SealedCopies};
 use raftgate_model::{Published, Revision, Status};
 use raftgate_raft::controller::WriteError;
 use raftgate_table::acme::secret_location;
@@ -134,7 +134,7 @@ impl Planner {
         let status = self.context.status();
         let sole = keys.2.as_ref();
         let mut changes = self.resealed(&status, sole, |it: &mut Issued| &mut it.private_key);
-        changes.extend(self.resealed(&status, sole, |it: &mut Account| &mut it.credentials));
+        changes.extend(self.resealed(&status, sole, |it: &mut AcmeAccount| &mut it.credentials));
         changes.extend(self.resealed(&status, sole, |it: &mut Order| &mut it.private_key));
         for batch in changes.chunks(BATCH_MAX) {
             self.context.write(batch.to_vec()).await?;

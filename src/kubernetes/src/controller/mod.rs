@@ -41,7 +41,7 @@ use self::status::{Statuses, View};
 use self::writes::Writes;
 use crate::endpoints::Endpoints;
 use crate::server::{Change, Client, ObjectKind, Store};
-use crate::translation::{Admitted, Fault, Settings, Translation, digest};
+use crate::translation::{AdmittedSpec, Fault, Settings, Translation, digest};
 
 pub(crate) struct Controller {
     options: Options,
@@ -60,7 +60,7 @@ struct Leading {
     tracker: Tracker,
     busy: Busy,
     /// The check of a script or a password.
-    job: JoinSet<Admitted>,
+    job: JoinSet<AdmittedSpec>,
     keys: watch::Receiver<()>,
     /// Whether all objects have been translated, and the result may be written.
     is_current: bool,

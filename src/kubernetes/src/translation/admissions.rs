@@ -25,7 +25,7 @@ use crate::server::{Id, Object};
 const WARNINGS_MAX: usize = 3;
 
 /// The stored form of a spec, and its warnings.
-pub(crate) type Admitted = Checked<(Bytes, Vec<String>)>;
+pub(crate) type AdmittedSpec = Checked<(Bytes, Vec<String>)>;
 
 /// The admission of one spec. It has no `Debug`, because it contains secrets.
 pub(crate) struct Job {
@@ -40,7 +40,7 @@ pub(crate) struct Job {
 #[derive(Default)]
 pub(super) struct Admissions {
     /// The last result for each object, with the digest of its input.
-    results: BTreeMap<Id, (String, Admitted)>,
+    results: BTreeMap<Id, (String, AdmittedSpec)>,
     /// The waiting jobs by their namespace and object, with their digests.
     waiting: BTreeMap<(String, Id), (String, Job)>,
     running: Option<(Id, String)>,
@@ -54,7 +54,7 @@ fn place(id: &Id) -> (String, Id) {
 
 impl Job {
     /// Validates the spec. A script's example can quote a secret, so the messages are cleaned.
-    pub(crate) fn run(self) -> Admitted {
+    pub(crate) fn run(self) -> AdmittedSpec {
         let cleaned = |text: String| {
             let secrets = self.secrets.iter().filter(|it| it.len() >= 4);
             secrets.fold(text, |text, secret| text.replace(secret, HIDDEN))
@@ -196,7 +196,7 @@ impl Admissions {
     }
 
     /// Stores the result of the running job, and returns its object.
-    pub(super) fn finish(&mut self, result: Admitted) -> Option<Id> {
+    pub(super) fn finish(&mut self, result: AdmittedSpec) -> Option<Id> {
         let (id, input) = self.running.take()?;
         self.results.insert(id.clone(), (input, result));
         Some(id)

@@ -35,7 +35,7 @@ use bytes::Bytes;
 use raftgate_model::{ResourceKey, State};
 
 use self::admissions::Admissions;
-pub(crate) use self::admissions::{Admitted, Job};
+pub(crate) use self::admissions::{AdmittedSpec, Job};
 pub(crate) use self::attachments::{ANNOTATION, Use};
 pub(crate) use self::backends::PolicyReport;
 use self::budget::Expressions;
@@ -212,7 +212,7 @@ impl Translation {
     }
 
     /// Stores the result of that check.
-    pub(crate) fn finish_job(&mut self, result: Admitted) {
+    pub(crate) fn finish_job(&mut self, result: AdmittedSpec) {
         let object = self.admissions.finish(result);
         self.dirty
             .extend(object.map(|id| Unit::Object(Rc::new(id))));

@@ -45,7 +45,7 @@ pub type SealedCopies = Vec<SealedSecret>;
 /// An account at a CA.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Account {
+pub struct AcmeAccount {
     /// The account's URL and private key.
     pub credentials: SealedCopies,
     /// The thumbprint of the public key, which tells an account from its replacement.
@@ -54,7 +54,7 @@ pub struct Account {
     pub email: Option<String>,
 }
 
-impl Stored for Account {
+impl Stored for AcmeAccount {
     const PREFIX: &'static str = "acme/account/";
 }
 

@@ -18,7 +18,7 @@ use raftgate_table::body::{BodyRefusal, WantedFields};
 use raftgate_table::policy::client_address;
 use raftgate_table::{Matched, Snapshot};
 use raftgate_upstream::wire::Trailers;
-use raftgate_upstream::{Account, BodyError, ClientBody, RequestBody};
+use raftgate_upstream::{BodyError, ClientBody, Payer, RequestBody};
 
 use super::admit::Admitted;
 use super::failover::as_received;
@@ -91,7 +91,7 @@ impl Exchange<'_> {
         headers.remove(EXPECT);
         let budgets = &self.connection.worker().budgets;
         let bytes_max = wanted.bytes_max().min(budgets.matched_bytes_max());
-        let account = Account::of_client(budgets, client.unwrap_or(self.connection.peer()));
+        let account = Payer::of_client(budgets, client.unwrap_or(self.connection.peer()));
         let original = std::mem::replace(&mut request.body, ClientBody::Empty);
         // The trailers are filtered when the request is prepared.
         let body = RequestBody::new(original, || Trailers::OfHead, None).for_matching(account);

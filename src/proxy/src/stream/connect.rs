@@ -35,7 +35,7 @@ pub(super) struct Backend {
 }
 
 /// The rule and the service of a client that has passed their policies and limits.
-pub(super) struct Admitted {
+pub(super) struct AdmittedStream {
     pub(super) matched: Matched,
     pub(super) service: Arc<Service>,
     pub(super) admission: Option<Admission>,
@@ -47,7 +47,7 @@ pub(super) async fn admit_client(
     client: &Client<'_>,
     record: &mut StreamRecord,
     counted: &Use,
-) -> Result<Admitted, Ending> {
+) -> Result<AdmittedStream, Ending> {
     let table = worker.live.load();
     record.revision = table.revision;
     let matched = table
@@ -93,7 +93,7 @@ pub(super) async fn admit_client(
             .map_err(|_| Ending::Limited)?,
         None => None,
     };
-    Ok(Admitted {
+    Ok(AdmittedStream {
         matched,
         service,
         admission,
@@ -107,7 +107,7 @@ pub(super) async fn connect(
 ) -> Result<Backend, Ending> {
     let worker = downstream.worker();
     let counted = Use::new(worker, Some(downstream), Kind::Connection);
-    let Admitted {
+    let AdmittedStream {
         matched,
         mut service,
         mut admission,

@@ -28,7 +28,7 @@ use raftgate_observe::crash_point;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::{Admitted, COMMAND_BYTES_MAX};
+use super::{COMMAND_BYTES_MAX, ProposalPermits};
 use crate::error::{NotAppliedKind, ProposeError, not_applied, unknown};
 use crate::membership::bootstrap::HELLO_TIMEOUT;
 use crate::membership::leader_transfer::LeaderTransfer;
@@ -93,7 +93,7 @@ struct Waiting {
     command: Bytes,
     deadline: Instant,
     sender: oneshot::Sender<ProposalResult>,
-    _admitted: Admitted,
+    _admitted: ProposalPermits,
 }
 
 impl Lane {
@@ -103,7 +103,7 @@ impl Lane {
         command: Bytes,
         deadline: Instant,
         sender: oneshot::Sender<ProposalResult>,
-        admitted: Admitted,
+        admitted: ProposalPermits,
     ) -> (u64, bool) {
         let mut queue = self.queue.lock();
         let number = queue.next_number;

@@ -71,7 +71,7 @@ pub(super) struct ProposalLimit {
 
 /// The permits that a proposal holds while it is pending.
 #[derive(Debug)]
-pub(super) struct Admitted {
+pub(super) struct ProposalPermits {
     _count: OwnedSemaphorePermit,
     _bytes: OwnedSemaphorePermit,
 }
@@ -84,12 +84,12 @@ impl ProposalLimit {
         }
     }
 
-    pub(super) fn admit(&self, bytes: usize) -> Result<Admitted, ProposeError> {
+    pub(super) fn admit(&self, bytes: usize) -> Result<ProposalPermits, ProposeError> {
         let permits = u32::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(u32::MAX);
         let count = Arc::clone(&self.count).try_acquire_owned();
         let bytes = Arc::clone(&self.bytes).try_acquire_many_owned(permits);
         match (count, bytes) {
-            (Ok(count), Ok(bytes)) => Ok(Admitted {
+            (Ok(count), Ok(bytes)) => Ok(ProposalPermits {
                 _count: count,
                 _bytes: bytes,
             }),

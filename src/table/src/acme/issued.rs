@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use imbl::OrdMap;
 use raftgate_identity::secrets::{Keyring, OpenError, SecretLocation};
 use raftgate_model::Stored as _;
-use raftgate_model::acme::{Account, Challenge, Issued, Order, SealedCopies};
+use raftgate_model::acme::{AcmeAccount, Challenge, Issued, Order, SealedCopies};
 use raftgate_model::spec::Chain;
 use raftgate_model::{Kind, Name, Revision, Status, Timestamp};
 use thiserror::Error;
@@ -190,8 +190,8 @@ pub fn open_copies(
 pub fn account_url(status: &Status, keyring: &Keyring, id: &str) -> Option<String> {
     let plain = open_copies(
         keyring,
-        &Account::key(id),
-        &Account::read(status, id)?.credentials,
+        &AcmeAccount::key(id),
+        &AcmeAccount::read(status, id)?.credentials,
     )
     .ok()?;
     let credentials: serde_json::Value = serde_json::from_slice(&plain).ok()?;

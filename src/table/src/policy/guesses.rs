@@ -27,7 +27,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A keyed digest.
 pub(super) type Digest = [u8; 16];
 /// A channel that delivers the result of a password check.
-pub(super) type Outcome = watch::Receiver<Option<bool>>;
+pub(super) type PendingCheck = watch::Receiver<Option<bool>>;
 
 /// A password that is tried for a user.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,9 +51,9 @@ pub(super) enum GuessDecision {
     /// The same guess has failed recently.
     KnownWrong,
     /// The same guess is being checked.
-    InFlight(Outcome),
+    InFlight(PendingCheck),
     /// The decision depends on the result of another check.
-    Behind(Outcome),
+    Behind(PendingCheck),
     /// A limit has been reached, and the client is locked out for this duration.
     Locked(Duration),
 }
@@ -62,7 +62,7 @@ pub(super) enum GuessDecision {
 struct Record {
     /// Failed guesses and when they expire, oldest first.
     failures: Vec<(Guess, Instant)>,
-    in_flight: Vec<(Guess, Outcome)>,
+    in_flight: Vec<(Guess, PendingCheck)>,
 }
 
 impl Record {
@@ -139,7 +139,7 @@ impl Guesses {
     }
 
     /// Reserves a slot for a guess that is being checked.
-    pub(super) fn begin(&mut self, source: GuessRecord, guess: Guess, outcome: Outcome) {
+    pub(super) fn begin(&mut self, source: GuessRecord, guess: Guess, outcome: PendingCheck) {
         self.records
             .entry(source)
             .or_default()

@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use super::guesses::{Digest, Guess, GuessDecision, GuessRecord, Guesses, Outcome};
+use super::guesses::{Digest, Guess, GuessDecision, GuessRecord, Guesses, PendingCheck};
 use super::hashes::{DUMMY_HASH, verify};
 
 const THREADS: usize = 2;
@@ -61,9 +61,9 @@ struct Job {
 enum Progress {
     Done(bool),
     /// The password is being hashed.
-    Checking(Outcome),
+    Checking(PendingCheck),
     /// The check must restart once another check has finished.
-    Behind(Outcome),
+    Behind(PendingCheck),
 }
 
 /// Checks passwords for all workers of a node.
@@ -205,7 +205,7 @@ fn shortened(hasher: Sha256) -> Digest {
     std::array::from_fn(|index| digest[index])
 }
 
-async fn finished(mut outcome: Outcome) -> Result<bool, PasswordError> {
+async fn finished(mut outcome: PendingCheck) -> Result<bool, PasswordError> {
     let found = outcome
         .wait_for(Option::is_some)
         .await

@@ -61,7 +61,7 @@ impl Denial {
     }
 }
 
-type SharedAccount = Arc<Mutex<Account>>;
+type SharedAccount = Arc<Mutex<QuotaAccount>>;
 
 /// The accounts that this node has recently used.
 #[derive(Debug, Default)]
@@ -77,7 +77,7 @@ pub struct Meters {
 }
 
 #[derive(Debug, Default)]
-struct Account {
+struct QuotaAccount {
     id: Arc<str>,
     /// The settings from which `period` was computed.
     settings: Option<Arc<QuotaSettings>>,
@@ -122,7 +122,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock()
 }
 
-impl Account {
+impl QuotaAccount {
     /// Reads newer totals. A slow request can bring older ones.
     fn follow(&mut self, status: &Status) {
         if status.version() > self.status_version {
@@ -298,7 +298,7 @@ impl Meters {
     }
 
     /// Hurries the report for a new caller, or if this node has used a tenth of its share.
-    fn check_urgency(&self, shared: &SharedAccount, account: &mut Account) {
+    fn check_urgency(&self, shared: &SharedAccount, account: &mut QuotaAccount) {
         let is_close =
             |limit: u64| account.own() > self.share(limit.saturating_sub(account.logged)) / 10;
         if !account.is_urgent
@@ -322,9 +322,9 @@ impl Meters {
         let mut all = self.accounts.write();
         self.wake.notify_one();
         Arc::clone(all.entry(id.into()).or_insert_with_key(|id| {
-            Arc::new(Mutex::new(Account {
+            Arc::new(Mutex::new(QuotaAccount {
                 id: Arc::clone(id),
-                ..Account::default()
+                ..QuotaAccount::default()
             }))
         }))
     }

@@ -12,7 +12,7 @@ use http::HeaderMap;
 use http_body::{Frame, SizeHint};
 use tokio::sync::Notify;
 
-use super::budget::Account;
+use super::budget::Payer;
 use super::store::{Cursor, Store};
 use super::{BodyError, BodyProgress, BodyState};
 
@@ -67,7 +67,7 @@ pub struct BodyCopy {
 pub struct CopyWatch(Option<Rc<Shared>>);
 
 /// Creates a copy for a body of the given length.
-pub(crate) fn tap(length: SizeHint, account: Account) -> (Tap, BodyCopy, CopyWatch) {
+pub(crate) fn tap(length: SizeHint, account: Payer) -> (Tap, BodyCopy, CopyWatch) {
     let buffer = Buffer {
         bytes: Store::of(account),
         read: Cursor::default(),

@@ -114,22 +114,22 @@ impl Budgets {
 
 /// The payer for a kept body.
 #[derive(Debug, Clone)]
-pub struct Account {
+pub struct Payer {
     pub(super) budgets: Arc<Budgets>,
     client: Option<Arc<Usage>>,
 }
 
-impl Account {
+impl Payer {
     /// Returns the node's own account.
-    pub(crate) fn of_node(budgets: &Arc<Budgets>) -> Account {
-        Account {
+    pub(crate) fn of_node(budgets: &Arc<Budgets>) -> Payer {
+        Payer {
             budgets: Arc::clone(budgets),
             client: None,
         }
     }
 
     /// Returns the account of an IPv4 address or an IPv6 /64.
-    pub fn of_client(budgets: &Arc<Budgets>, address: IpAddr) -> Account {
+    pub fn of_client(budgets: &Arc<Budgets>, address: IpAddr) -> Payer {
         let mut clients = budgets.clients.lock();
         if clients.len() == clients.capacity() {
             clients.retain(|_, usage| usage.strong_count() > 0);
@@ -140,7 +140,7 @@ impl Account {
         let usage = known.upgrade().unwrap_or_default();
         *known = Arc::downgrade(&usage);
         drop(clients);
-        Account {
+        Payer {
             budgets: Arc::clone(budgets),
             client: Some(usage),
         }
@@ -195,7 +195,7 @@ impl Account {
 /// A part of a budget, which is returned on drop.
 #[derive(Debug)]
 pub(super) struct Lease {
-    account: Account,
+    account: Payer,
     medium: Medium,
     bytes: u64,
 }
@@ -216,7 +216,7 @@ impl Lease {
 
     fn set(&mut self, bytes: u64) {
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
-        let Account { budgets, client } = &self.account;
+        let Payer { budgets, client } = &self.account;
         for usage in client.as_deref().into_iter().chain([&budgets.used]) {
             usage[self.medium as usize].fetch_add(change, Ordering::Relaxed);
         }

@@ -23,7 +23,7 @@ use raftgate_base::time;
 use thiserror::Error;
 
 use self::body_copy::{BodyCopy, CopyWatch, Tap, tap};
-use self::budget::{Account, Budgets, Shortage};
+use self::budget::{Budgets, Payer, Shortage};
 use self::client_body::{ClientBody, ClientBodyError};
 use self::expect_continue::ContinueTimeout;
 use self::replay::{Keep, Replay};
@@ -283,7 +283,7 @@ impl RequestBody {
     pub fn keep(self, keep: Keep, bytes_max: Option<usize>, budgets: &Arc<Budgets>) -> RequestBody {
         match self {
             RequestBody::Stream(stream) => {
-                let kept = Store::of(Account::of_node(budgets));
+                let kept = Store::of(Payer::of_node(budgets));
                 RequestBody::Replay(Box::new(Replay::new(stream, keep, bytes_max, kept)))
             }
             other => other,
@@ -291,13 +291,13 @@ impl RequestBody {
     }
 
     /// Prepares a body that no one has read for [`poll_buffer`](RequestBody::poll_buffer).
-    pub fn with_buffer(self, account: Account) -> RequestBody {
+    pub fn with_buffer(self, account: Payer) -> RequestBody {
         self.with_store(Store::of(account))
     }
 
     /// Prepares a body that no one has read for [`poll_buffer_until`](RequestBody::poll_buffer_until) and
     /// [`inspect`](RequestBody::inspect). It can then be read once.
-    pub fn for_matching(self, account: Account) -> RequestBody {
+    pub fn for_matching(self, account: Payer) -> RequestBody {
         self.with_store(Store::for_matching(account))
     }
 
@@ -424,7 +424,7 @@ impl RequestBody {
 
 impl Stream {
     fn tap(&mut self, budgets: &Arc<Budgets>) -> (RequestBody, CopyWatch) {
-        let (tap, copy, watch) = tap(self.size_hint(), Account::of_node(budgets));
+        let (tap, copy, watch) = tap(self.size_hint(), Payer::of_node(budgets));
         self.taps.push(tap);
         (RequestBody::Copy(Box::new(copy)), watch)
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Frame, SizeHint};
 
-use super::budget::{Account, Medium, Shortage};
+use super::budget::{Medium, Payer, Shortage};
 use super::store::{Cursor, Store};
 use super::{BodyError, BodyProgress, BodyState, Stream};
 
@@ -147,7 +147,7 @@ impl Replay {
         let source = self.source.borrow();
         let fits = |upper| {
             upper <= source.bytes_max
-                && Account::of_node(&source.kept.account.budgets)
+                && Payer::of_node(&source.kept.account.budgets)
                     .check(Medium::Memory, upper, upper)
                     .is_ok()
         };

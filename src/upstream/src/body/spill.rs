@@ -14,18 +14,18 @@ use raftgate_base::descriptors;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
 
-use super::budget::{Account, Lease, Medium, Shortage};
+use super::budget::{Lease, Medium, Payer, Shortage};
 
 #[derive(Debug)]
 pub(super) struct Spill {
     file: OnceLock<File>,
     /// The file's share of the budget, which is returned after the file is closed.
     lease: Mutex<Lease>,
-    account: Account,
+    account: Payer,
 }
 
 impl Spill {
-    pub(super) fn new(account: &Account) -> Spill {
+    pub(super) fn new(account: &Payer) -> Spill {
         Spill {
             file: OnceLock::new(),
             lease: Mutex::new(account.lease(Medium::Disk)),

@@ -16,7 +16,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::budget::{Account, Lease, Medium, SHORT_BYTES_MAX, Shortage};
+use super::budget::{Lease, Medium, Payer, SHORT_BYTES_MAX, Shortage};
 use super::spill::Spill;
 
 /// The size from which a piece is kept on its own.
@@ -104,7 +104,7 @@ pub struct Store {
     memory_start: u64,
     /// The offset before which the bytes are gone.
     discarded: u64,
-    pub(super) account: Account,
+    pub(super) account: Payer,
     disk: Option<Box<OnDisk>>,
     /// Whether all bytes stay in `tail`, and count for the budget for matching.
     pub(super) is_for_matching: bool,
@@ -112,7 +112,7 @@ pub struct Store {
 
 impl Store {
     /// Creates a store whose bytes count for this account.
-    pub fn of(account: Account) -> Store {
+    pub fn of(account: Payer) -> Store {
         Store {
             parts: VecDeque::new(),
             tail: None,
@@ -126,7 +126,7 @@ impl Store {
     }
 
     /// Creates a store for a body that rules match. It keeps all bytes in memory and in one piece.
-    pub(super) fn for_matching(account: Account) -> Store {
+    pub(super) fn for_matching(account: Payer) -> Store {
         let mut store = Store::of(account);
         store.is_for_matching = true;
         store

@@ -11,7 +11,7 @@ use raftgate_config::{BufferConfig, NodeConfig, Settings};
 use raftgate_testing::wait::until;
 
 use super::RequestBody;
-use super::budget::{Account, Budgets, Shortage};
+use super::budget::{Budgets, Payer, Shortage};
 use super::client_body::ClientBody;
 use super::store::{Cursor, Store};
 use crate::wire::Trailers;
@@ -34,7 +34,7 @@ fn budgets(change: impl FnOnce(&mut BufferConfig)) -> (Arc<Budgets>, tempfile::T
 }
 
 fn store_of(budgets: &Arc<Budgets>, client: u8) -> Store {
-    Store::of(Account::of_client(
+    Store::of(Payer::of_client(
         budgets,
         Ipv4Addr::new(10, 0, 0, client).into(),
     ))
@@ -69,7 +69,7 @@ async fn fill(store: &mut Store) -> (&'static str, u64) {
 #[tokio::test]
 async fn a_body_that_is_kept_twice_has_one_copy() {
     let (budgets, _dir) = budgets(|_| {});
-    let mut both = [(); 2].map(|()| Store::of(Account::of_node(&budgets)));
+    let mut both = [(); 2].map(|()| Store::of(Payer::of_node(&budgets)));
     let pieces = [vec![1; 3], vec![2; 5000], vec![3; 4]];
     for mut piece in pieces.clone().map(Bytes::from) {
         assert!(both.iter_mut().all(|store| store.keep(&mut piece).is_ok()));
@@ -83,13 +83,13 @@ async fn a_body_that_is_kept_twice_has_one_copy() {
 fn long_bodies_leave_memory_to_short_ones_and_those_to_buffers() {
     let (budgets, _dir) = budgets(|_| {});
     let kept = |bytes| {
-        let mut store = Store::of(Account::of_node(&budgets));
+        let mut store = Store::of(Payer::of_node(&budgets));
         store.keep(&mut vec![0; bytes].into()).ok().map(|()| store)
     };
     let long = Vec::from_iter(std::iter::from_fn(|| kept(128 * KIB)));
     let mut short = Vec::from_iter(std::iter::from_fn(|| kept(64 * KIB)));
     assert_eq!((long.len(), short.len(), kept(1).is_some()), (4, 4, false));
-    let mut buffer = Store::of(Account::of_client(&budgets, [192, 0, 2, 1].into()));
+    let mut buffer = Store::of(Payer::of_client(&budgets, [192, 0, 2, 1].into()));
     assert!(buffer.keep(&mut vec![0; 64 * KIB].into()).is_ok());
     drop(buffer);
     short.pop();
@@ -185,8 +185,7 @@ fn an_address_has_a_share_for_matching_and_short_bodies_have_a_reserve() {
     let share = 1024 * KIB;
     let budgets = matching_budgets(share);
     let kept = |client: u8, bytes| {
-        let mut store =
-            Store::for_matching(Account::of_client(&budgets, [10, 0, 0, client].into()));
+        let mut store = Store::for_matching(Payer::of_client(&budgets, [10, 0, 0, client].into()));
         store.keep(&mut vec![0; bytes].into()).ok().map(|()| store)
     };
     let first = kept(1, share).unwrap();
@@ -213,7 +212,7 @@ async fn a_matched_body_stays_as_it_was_sent_and_returns_its_share_when_it_is_re
             frame.ok_or(h2::Error::from(h2::Reason::CANCEL))
         }));
         let sent = ClientBody::adapted(StreamBody::new(futures_util::stream::iter(frames)));
-        let account = Account::of_client(&budgets, [10, 0, 0, 1].into());
+        let account = Payer::of_client(&budgets, [10, 0, 0, 1].into());
         let body = RequestBody::new(sent, || Trailers::OfHead, None).for_matching(account);
         let read = poll_fn(|cx| body.poll_buffer(cx)).await;
         (body, read.ok().map(|shortage| shortage.is_none()))

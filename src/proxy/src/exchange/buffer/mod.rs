@@ -17,7 +17,7 @@ use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_table::decision::Decision;
 use raftgate_table::troubles::Event;
-use raftgate_upstream::{Account, BodyError, ClientBody, Keep, RequestBody, Shortage};
+use raftgate_upstream::{BodyError, ClientBody, Keep, Payer, RequestBody, Shortage};
 
 use super::failover::{Spare, as_received};
 use super::forward::within;
@@ -128,7 +128,7 @@ impl Exchange<'_> {
                 return Ok(Some(body));
             }
             None => {
-                let account = Account::of_client(&worker.budgets, self.record.client());
+                let account = Payer::of_client(&worker.budgets, self.record.client());
                 self.record
                     .with_use(|entry| entry.buffers_for = Some(Arc::clone(&backend.service)));
                 // Reading the body sends `100 Continue`, so no backend is asked for it.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Frame, SizeHint};
 use raftgate_model::Name;
-use raftgate_upstream::{Account, Cursor, Store};
+use raftgate_upstream::{Cursor, Payer, Store};
 use tokio::task::{spawn_local, yield_now};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
@@ -59,7 +59,7 @@ impl BufferedBody {
     pub(in crate::exchange) fn start(
         source: Streamed,
         deadline: Option<Instant>,
-        (service, account): (Name, Account),
+        (service, account): (Name, Payer),
         guard: EndpointGuard,
     ) -> BufferedBody {
         let shared = Rc::new(RefCell::new(Shared {

@@ -37,7 +37,7 @@ use self::failure::FailureFacts;
 pub(super) use self::service::EndpointGuard;
 use self::trace::Tracing;
 use super::bill::Bill;
-use super::forward::outcome::Outcome;
+use super::forward::outcome::BreakerOutcome;
 use crate::connection::Downstream;
 use crate::connection::revocation::Cause;
 use crate::message::header_set::HeaderSet;
@@ -75,7 +75,7 @@ pub(crate) struct ExchangeRecord {
     /// The guard that counts the request against the service's limits while it is in progress.
     admission: Option<Box<Admission>>,
     /// The outcome of the last attempt, or a failure if the service had no endpoint.
-    pub(super) outcome: Outcome,
+    pub(super) outcome: BreakerOutcome,
     /// The guard that counts the last attempt against its endpoint, until the body or tunnel ends.
     pub(super) in_flight: Option<InFlight>,
     /// Whether the request is the gateway's own, and so is neither counted nor logged.
@@ -199,7 +199,7 @@ impl ExchangeRecord {
             }),
             log,
             admission: None,
-            outcome: Outcome::Failure,
+            outcome: BreakerOutcome::Failure,
             in_flight: None,
             is_background: false,
             may_be_processed: false,

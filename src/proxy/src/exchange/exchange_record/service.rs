@@ -14,7 +14,9 @@ use raftgate_upstream::{Admission, BodyProgress, Endpoint, InFlight, RequestBody
 
 use super::ExchangeRecord;
 use super::ending::{Awaited, INCOMPLETE};
-use crate::exchange::forward::outcome::{ClientInfluence, Outcome, PassiveCheck, is_unavailable};
+use crate::exchange::forward::outcome::{
+    BreakerOutcome, ClientInfluence, PassiveCheck, is_unavailable,
+};
 use crate::exchange::forward::overload::note_outcome;
 use crate::worker::Worker;
 use crate::worker::uses::{Entry, Kind, Use};
@@ -72,7 +74,7 @@ impl ExchangeRecord {
         self.in_flight = None;
         self.with_use(|entry| entry.place = None);
         self.failure.responder = Weak::new();
-        self.outcome = Outcome::Failure;
+        self.outcome = BreakerOutcome::Failure;
         self.may_be_processed = false;
     }
 
@@ -119,7 +121,10 @@ impl ExchangeRecord {
     /// Records the endpoint whose response is on its way to the client, unless the attempt has already failed.
     #[inline]
     pub(crate) fn note_responder(&mut self, endpoint: &Rc<Endpoint>) {
-        if matches!(self.outcome, Outcome::Success | Outcome::Pending(_)) {
+        if matches!(
+            self.outcome,
+            BreakerOutcome::Success | BreakerOutcome::Pending(_)
+        ) {
             self.failure.responder = Rc::downgrade(endpoint);
         }
     }
@@ -187,14 +192,16 @@ impl ExchangeRecord {
     /// Records that the backend has ended its body. A gRPC call without a status has then failed.
     #[inline]
     pub(crate) fn note_body_end(&mut self) {
-        if matches!(self.outcome, Outcome::Pending(_)) && self.failure.grpc_status.is_none() {
+        if matches!(self.outcome, BreakerOutcome::Pending(_)) && self.failure.grpc_status.is_none()
+        {
             self.note_cut_off("http_protocol_error", 502, Side::Endpoint);
             self.note_error_detail("the call ended without a gRPC status");
         }
     }
 
     pub(super) fn end_call(&mut self, is_unavailable: bool) {
-        let (Outcome::Pending(endpoint), Some(service)) = (&self.outcome, &self.service) else {
+        let (BreakerOutcome::Pending(endpoint), Some(service)) = (&self.outcome, &self.service)
+        else {
             return;
         };
         let check = self.passive_check(service);
@@ -204,9 +211,9 @@ impl ExchangeRecord {
             note_outcome(admission, service, is_unavailable);
         }
         self.outcome = if is_unavailable {
-            Outcome::Failure
+            BreakerOutcome::Failure
         } else {
-            Outcome::Success
+            BreakerOutcome::Success
         };
     }
 

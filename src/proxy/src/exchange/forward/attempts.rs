@@ -14,7 +14,7 @@ use raftgate_upstream::{
     SendFailure, UpstreamBody,
 };
 
-use super::outcome::{ClientInfluence, Outcome, PassiveCheck, had_enough_time};
+use super::outcome::{BreakerOutcome, ClientInfluence, PassiveCheck, had_enough_time};
 use super::retry::{Decision, FailedRequest, Next, Retries};
 use super::{Destination, Forwarded, SendOptions, within};
 use crate::connection::Downstream;
@@ -212,7 +212,7 @@ impl<'a> Attempts<'a> {
         record.note_failed_attempt(&failure);
         if let SendFailure::ConnectionLimit { .. } = failure {
             // The limit applies to the whole service, and slow clients can exhaust it.
-            self.note_outcome(record, Outcome::Excused);
+            self.note_outcome(record, BreakerOutcome::Excused);
             let name = &self.backend.service.id.name;
             let exceeded = &self.connection.worker().metrics.limit_exceeded;
             exceeded
@@ -318,8 +318,8 @@ impl<'a> Attempts<'a> {
 
     /// Records the outcome of an attempt. The circuit breaker counts only the last attempt's
     /// outcome.
-    fn note_outcome(&mut self, record: &mut ExchangeRecord, outcome: Outcome) {
-        self.retries.is_excused = matches!(outcome, Outcome::Excused);
+    fn note_outcome(&mut self, record: &mut ExchangeRecord, outcome: BreakerOutcome) {
+        self.retries.is_excused = matches!(outcome, BreakerOutcome::Excused);
         record.outcome = outcome;
     }
 
@@ -327,9 +327,9 @@ impl<'a> Attempts<'a> {
         self.note_outcome(
             record,
             if is_excused {
-                Outcome::Excused
+                BreakerOutcome::Excused
             } else {
-                Outcome::Failure
+                BreakerOutcome::Failure
             },
         );
     }

@@ -21,7 +21,7 @@ use raftgate_upstream::{
 };
 
 use self::attempts::{Attempts, Step};
-use self::outcome::Outcome;
+use self::outcome::BreakerOutcome;
 use self::retry::Next;
 use super::exchange_record::ExchangeRecord;
 use super::prepare::backend::{Backend, set_host};
@@ -236,7 +236,7 @@ async fn unserved(
         return Err(error);
     }
     // A wait is no failure for the breaker.
-    record.outcome = Outcome::Excused;
+    record.outcome = BreakerOutcome::Excused;
     let is_repeatable = request.method().is_idempotent() || !record.may_be_processed;
     if (is_repeatable && backend.plan_restart())
         || worker.upstreams.has_usable_fallback(table, service)
@@ -263,7 +263,7 @@ fn count_attempt(
     has_response: bool,
     record: &mut ExchangeRecord,
 ) {
-    let is_failure = matches!(record.outcome, Outcome::Failure);
+    let is_failure = matches!(record.outcome, BreakerOutcome::Failure);
     let seconds = record.upstream_seconds().filter(|_| has_response);
     endpoint.count_timed_attempt(record.started(), is_failure, seconds);
     if let Some(failed) = record.in_flight.take_if(|_| is_failure) {
@@ -272,7 +272,7 @@ fn count_attempt(
     // An error that the client caused says nothing about the endpoint's speed.
     if let Some(request) = &record.in_flight
         && has_response
-        && !matches!(record.outcome, Outcome::Excused)
+        && !matches!(record.outcome, BreakerOutcome::Excused)
     {
         request.note_response();
     }

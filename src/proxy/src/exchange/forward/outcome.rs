@@ -2,7 +2,7 @@
 //! breaker.
 //!
 //! Both mechanisms protect all clients, so a single client must not be able to trip them. A failure
-//! that the client caused or chose is [`Outcome::Excused`], which is neither a success nor an
+//! that the client caused or chose is [`BreakerOutcome::Excused`], which is neither a success nor an
 //! error.
 
 use std::rc::Rc;
@@ -25,7 +25,7 @@ const TIMER_SLACK: Duration = Duration::from_millis(5);
 
 /// The result of a request, as the breaker counts it.
 #[derive(Debug)]
-pub(crate) enum Outcome {
+pub(crate) enum BreakerOutcome {
     Success,
     Failure,
     /// A failure caused by the client or by one of the gateway's limits.
@@ -127,30 +127,30 @@ impl<'a> PassiveCheck<'a> {
         endpoint: &Rc<Endpoint>,
         response: &Response<UpstreamBody>,
         client: ClientInfluence<'_>,
-    ) -> Outcome {
+    ) -> BreakerOutcome {
         let status = response.status();
         if self.service.spec.protocol.carries_grpc()
             && matches!(Trailers::of(response.headers()), Trailers::OfGrpc)
         {
             if is_unavailable(response.headers()) {
                 if client.is_past_deadline() {
-                    return Outcome::Excused;
+                    return BreakerOutcome::Excused;
                 }
                 self.note_call(endpoint, true);
-                return Outcome::Failure;
+                return BreakerOutcome::Failure;
             }
             if status == StatusCode::OK && !response.body().is_end_stream() {
-                return Outcome::Pending(Rc::clone(endpoint));
+                return BreakerOutcome::Pending(Rc::clone(endpoint));
             }
         }
         if status.as_u16() >= 400 && client.explains_response() {
-            return Outcome::Excused;
+            return BreakerOutcome::Excused;
         }
         self.note_status(endpoint, status);
         match status.is_server_error() {
-            false => Outcome::Success,
-            true if is_provoked(status.as_u16()) => Outcome::Excused,
-            true => Outcome::Failure,
+            false => BreakerOutcome::Success,
+            true if is_provoked(status.as_u16()) => BreakerOutcome::Excused,
+            true => BreakerOutcome::Failure,
         }
     }
 

@@ -9,7 +9,7 @@ use raftgate_model::spec::OverloadPolicy;
 use raftgate_table::Service;
 use raftgate_upstream::{Admission, Refused, RequestBody};
 
-use super::outcome::Outcome;
+use super::outcome::BreakerOutcome;
 use super::{Destination, Forwarded, SendOptions, forward};
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::message::error::ProxyError;
@@ -41,10 +41,10 @@ pub(crate) async fn send(
     };
     match record.outcome {
         _ if backend.table().spares_health_of(service) => admission.excuse(),
-        Outcome::Success => note_outcome(&mut admission, service, false),
-        Outcome::Failure => note_outcome(&mut admission, service, true),
-        Outcome::Excused => admission.excuse(),
-        Outcome::Pending(_) => admission.note_headers(),
+        BreakerOutcome::Success => note_outcome(&mut admission, service, false),
+        BreakerOutcome::Failure => note_outcome(&mut admission, service, true),
+        BreakerOutcome::Excused => admission.excuse(),
+        BreakerOutcome::Pending(_) => admission.note_headers(),
     }
     // The request counts against the limits until its response ends.
     record.keep_admission(admission);

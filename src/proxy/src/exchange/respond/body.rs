@@ -11,7 +11,7 @@ use http_body::{Body, Frame, SizeHint};
 use raftgate_model::spec::ContentCoding;
 use raftgate_observe::Side;
 use raftgate_upstream::wire::Trailers;
-use raftgate_upstream::{Account, ExchangeError, UpstreamBody};
+use raftgate_upstream::{ExchangeError, Payer, UpstreamBody};
 use thiserror::Error;
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -302,7 +302,7 @@ impl ResponseBody {
         };
         let service = service.id.name.clone();
         let guard = record.take_endpoint_guard();
-        let account = Account::of_client(&guard.worker().budgets, record.client());
+        let account = Payer::of_client(&guard.worker().budgets, record.client());
         let owners = (service, account);
         self.source = match std::mem::replace(&mut self.source, BodyKind::Nothing) {
             BodyKind::Streamed(Streamed::Backend(body)) if body.has_arrived() => {

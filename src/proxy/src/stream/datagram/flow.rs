@@ -20,7 +20,7 @@ use super::socket::{self, Ends};
 use super::{Port, SWEEP_INTERVAL, loops};
 use crate::exchange::forward::overload::note_outcome;
 use crate::stream::Client;
-use crate::stream::connect::{Admitted, admit_client, choose_endpoint};
+use crate::stream::connect::{AdmittedStream, admit_client, choose_endpoint};
 use crate::stream::record::{Ending, StreamRecord};
 use crate::worker::uses::{Kind, Use};
 
@@ -167,7 +167,7 @@ impl Flow {
     ) -> Result<Box<Open>, Ending> {
         let worker = &port.worker;
         let counted = Use::new(worker, None, Kind::Connection);
-        let Admitted {
+        let AdmittedStream {
             matched,
             service,
             admission,

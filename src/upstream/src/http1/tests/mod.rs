@@ -19,13 +19,13 @@ use raftgate_observe::Counter;
 use super::framing::{Content, Piece};
 use super::incoming::Incoming;
 use crate::addresses::{EndpointId, ResolvedEndpoint, Target};
-use crate::body::budget::{Account, Budgets};
+use crate::body::budget::{Budgets, Payer};
 use crate::endpoint::idle::IdleBudget;
 use crate::endpoint::{Connects, Endpoint};
 
 /// Creates an account with its own budgets, for the copy of a body.
-fn account() -> Account {
-    Account::of_node(&Arc::new(Budgets::new(Settings::default())))
+fn account() -> Payer {
+    Payer::of_node(&Arc::new(Budgets::new(Settings::default())))
 }
 
 /// Creates a plain-text endpoint with its own idle budget.

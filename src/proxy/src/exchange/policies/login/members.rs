@@ -16,7 +16,7 @@ use raftgate_table::policy::Sessions;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::refresh::{Current, Outcome, RefreshResult};
+use super::refresh::{CallOutcome, Current, RefreshResult};
 use super::renewals::{Call, SLOW_FAILURE};
 use crate::worker::Worker;
 
@@ -75,7 +75,7 @@ pub(super) async fn renew_elsewhere(
     worker: &Worker,
     sessions: Sessions<'_>,
     old: &Current,
-) -> Option<Outcome> {
+) -> Option<CallOutcome> {
     let members = &**worker.renewals.members.get()?;
     let id = sessions.id_of(&old.session);
     let message = Message::Renew {
@@ -88,10 +88,10 @@ pub(super) async fn renew_elsewhere(
     for voter in preceding(members, id) {
         let started = time::now();
         let response = members.send(voter, message.clone()).await;
-        let outcome =
-            response.and_then(|response| opened::<Outcome>(sessions.table, &message, &response));
+        let outcome = response
+            .and_then(|response| opened::<CallOutcome>(sessions.table, &message, &response));
         // A quick failure may only mean that this voter has no way to the provider.
-        let is_final = |outcome: &Outcome| {
+        let is_final = |outcome: &CallOutcome| {
             outcome.verdict != RefreshResult::Outage
                 || outcome.current.tokens.serial > old.tokens.serial
                 || time::since(started) >= SLOW_FAILURE

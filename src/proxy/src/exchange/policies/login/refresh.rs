@@ -37,7 +37,7 @@ pub(super) enum RefreshResult {
 
 /// The result of a call. Members exchange it as JSON.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Outcome {
+pub(super) struct CallOutcome {
     pub(super) verdict: RefreshResult,
     pub(super) current: Current,
 }
@@ -52,7 +52,11 @@ enum RenewalError {
 }
 
 /// Calls the provider, and reports a failure.
-pub(super) async fn call(worker: &Worker, sessions: Sessions<'_>, mut current: Current) -> Outcome {
+pub(super) async fn call(
+    worker: &Worker,
+    sessions: Sessions<'_>,
+    mut current: Current,
+) -> CallOutcome {
     let policy = sessions.policy;
     let report = |problem, cause: &str| worker.metrics.note_login_failure(policy, problem, cause);
     let mut verdict = RefreshResult::Ended;
@@ -89,7 +93,7 @@ pub(super) async fn call(worker: &Worker, sessions: Sessions<'_>, mut current: C
             tracing::info!(%policy, user = current.session.subject(), %error, "a session has ended at its renewal");
         }
     }
-    Outcome { verdict, current }
+    CallOutcome { verdict, current }
 }
 
 /// Replaces the tokens and then the claims. New tokens are kept even if a later step fails.

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::members::{self, Members};
-use super::refresh::{self, Current, Outcome, RefreshResult};
+use super::refresh::{self, CallOutcome, Current, RefreshResult};
 use crate::worker::Worker;
 
 /// The maximum number of sessions whose last renewal or logout is kept.
@@ -40,7 +40,7 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 pub(super) struct Call {
     started: Instant,
     /// The result, and the time at which it arrived.
-    result: watch::Receiver<Option<(Outcome, Instant)>>,
+    result: watch::Receiver<Option<(CallOutcome, Instant)>>,
 }
 
 /// The renewals of all workers of a node.
@@ -149,7 +149,7 @@ impl Call {
     }
 
     fn is_stale(&self, sessions: Sessions<'_>, old: &Current) -> bool {
-        let Some((Outcome { verdict, current }, at)) = &*self.result.borrow() else {
+        let Some((CallOutcome { verdict, current }, at)) = &*self.result.borrow() else {
             return self.result.has_changed().is_err();
         };
         current.tokens.serial < old.tokens.serial
@@ -168,7 +168,7 @@ impl Call {
         Some(outcome.current).filter(|own| own.tokens.serial > old.tokens.serial)
     }
 
-    pub(super) async fn outcome(mut self) -> Option<Outcome> {
+    pub(super) async fn outcome(mut self) -> Option<CallOutcome> {
         let (outcome, _) = self.result.wait_for(Option::is_some).await.ok()?.clone()?;
         Some(outcome)
     }
