@@ -290,7 +290,12 @@ mod tests {
         let tails = Tails::default();
         let start = Instant::now();
         let poll = |millis| {
-            let polled = tails.poll(1, errors(), start + Duration::from_millis(millis));
+            let polled = tails.poll(
+                1,
+                errors(),
+                RequesterFilter::default(),
+                start + Duration::from_millis(millis),
+            );
             polled
                 .ok()
                 .map(|(entries, skipped)| (entries.len(), skipped))
@@ -310,7 +315,7 @@ mod tests {
                     continue;
                 }
                 for tail in tails.reserve(&request) {
-                    tail.push(&AccessEntry::default());
+                    tail.push(Tailed::default());
                 }
             }
         };
@@ -329,9 +334,22 @@ mod tests {
     fn a_ninth_tail_waits_until_another_one_expires() {
         let tails = Tails::default();
         let start = Instant::now();
-        let accepted = (0..9).filter_map(|id| tails.poll(id, errors(), start).ok());
+        let accepted = (0..9).filter_map(|id| {
+            tails
+                .poll(id, errors(), RequesterFilter::default(), start)
+                .ok()
+        });
         assert_eq!(accepted.count(), TAILS_MAX);
-        assert!(tails.poll(8, errors(), start + 2 * POLL_TIMEOUT).is_ok());
+        assert!(
+            tails
+                .poll(
+                    8,
+                    errors(),
+                    RequesterFilter::default(),
+                    start + 2 * POLL_TIMEOUT
+                )
+                .is_ok()
+        );
         tails.expire(start + 4 * POLL_TIMEOUT);
         assert!(!tails.is_active());
     }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::iter::once;
 use std::os::unix::fs::MetadataExt as _;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use raftgate_base::clock;
 use raftgate_model::spec::CrlSource;

@@ -42,7 +42,7 @@
 //! | `guards`, `bypass` | refuses other spellings of a guarded path |
 //! | `unreadable` | refuses the requests of a resource that this node cannot parse |
 //! | `slashes` | refuses a `%2F` that a backend could read as another route's path |
-//! | `services` | has the later settings of services, and follows their fallbacks |
+//! | `services` | indexes services by their settings, and follows their fallbacks |
 //! | `listeners`, `streams` | has the `Listener` resources; finds the TCP or TLS route of a connection |
 //! | `preflight` | matches a CORS preflight based on the request that it announces |
 //! | `explain` | repeats the search of [`Snapshot::find`] with reasons; previews a write |

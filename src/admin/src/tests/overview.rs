@@ -120,10 +120,12 @@ async fn a_tail_is_filtered_censored_and_audited() {
                 status,
                 seconds: 0.0,
             };
-            tails
-                .reserve(&request)
-                .iter()
-                .for_each(|it| it.push(&entry));
+            tails.reserve(&request).iter().for_each(|it| {
+                it.push(raftgate_observe::Tailed {
+                    entry: entry.clone(),
+                    ..Default::default()
+                })
+            });
         }
     };
     let call = "GET /v1/tail?status=4XX&host=Shop.Example:80&limit=1";

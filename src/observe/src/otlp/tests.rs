@@ -204,6 +204,10 @@ fn only_the_failures_that_the_specification_lists_are_retried() {
 
 fn span() -> Span {
     Span {
+        steps: Vec::new(),
+        is_grpc: false,
+        request_bytes: None,
+        reading_seconds: 0.0,
         trace: Trace {
             trace_id: 7.into(),
             span_id: 7.into(),

@@ -116,6 +116,7 @@ mod tests {
             value: HeaderValue::from_static(value),
         };
         let modifier = HeaderModifier {
+            edits: None,
             set: vec![field("x-a", "new")],
             add: vec![field("x-b", "second")],
             templates: Box::default(),

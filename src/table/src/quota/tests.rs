@@ -24,7 +24,7 @@ impl World {
         World {
             state: State::default(),
             table: Snapshot::with_keyring(Arc::default()),
-            settings: parse_policy(&spec).unwrap().spec.1.quota.unwrap(),
+            settings: parse_policy(&spec).unwrap().spec.quota.unwrap(),
             nodes,
             now: Timestamp(1),
         }
@@ -131,7 +131,6 @@ fn settings_with(fields: serde_json::Value) -> Arc<QuotaSettings> {
     parse_policy(&json!({"quota": fields}))
         .unwrap()
         .spec
-        .1
         .quota
         .unwrap()
 }

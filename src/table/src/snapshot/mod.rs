@@ -1,18 +1,16 @@
 //! The compiled routing table of one revision.
 
+mod lookup;
 mod update;
 
-use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-use http::Method;
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 use raftgate_identity::secrets::Keyring;
 use raftgate_model::spec::{RouteSpec, Rule};
 use raftgate_model::trial::TrialId;
-use raftgate_model::web_call;
 use raftgate_model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
 
 use super::acme::Acme;
@@ -27,19 +25,17 @@ use super::generated::{Generated, Rejected, generated, may_differ};
 use super::guards::Guards;
 use super::index::Index;
 use super::index::by_key::{Routes, Services};
-use super::index::conditions::{Failure, RequestView, first_failure, match_failure};
-use super::index::rule::{Candidate, CompiledRule, Service};
-use super::listeners::{AcceptedRoutes, ListenerResources};
+use super::index::rule::{CompiledRule, Service};
+use super::listeners::ListenerResources;
 use super::logins::OpenLoginKey;
 use super::monitored::MonitoredServices;
 use super::purges::Purges;
-use super::request::Matched;
 use super::services::ServiceIndexes;
 use super::shared_endpoints::SharedEndpoints;
 use super::streams::Streams;
 use super::teams::Teams;
 use super::trial::TrialTable;
-use super::unreadable::{INACTIVE, closed_listener, refusal_of_inactive};
+use super::unreadable::closed_listener;
 use super::witness::SharedDirectory;
 use crate::decision::Detached;
 
@@ -294,57 +290,6 @@ impl Snapshot {
             .chain(rejected)
     }
 
-    /// Returns the rule that handles `request`. The call is synchronous, and the result comes
-    /// entirely from this snapshot.
-    pub fn find(self: &Arc<Self>, request: &RequestView<'_>) -> Option<Matched> {
-        Arc::clone(self).answer(request).ok()
-    }
-
-    /// Works like [`Snapshot::find`], but moves the `Arc` into the result instead of cloning it.
-    /// Returns the snapshot as the error if no rule matches.
-    pub fn answer(self: Arc<Self>, request: &RequestView<'_>) -> Result<Matched, Arc<Snapshot>> {
-        self.answer_among(AcceptedRoutes::All, request)
-    }
-
-    /// Works like [`Snapshot::answer`], for a listener that may accept only some routes.
-    pub fn answer_among(
-        self: Arc<Self>,
-        routes: AcceptedRoutes,
-        request: &RequestView<'_>,
-    ) -> Result<Matched, Arc<Snapshot>> {
-        let announced = if request.method == Method::OPTIONS {
-            self.preflight_winner(routes, request)
-        } else {
-            None
-        };
-        let Some(candidate) = announced.or_else(|| self.winner(routes, request)) else {
-            return Err(self);
-        };
-        let rule = self.served_rule(candidate, request.listener);
-        let match_index = usize::from(candidate.match_index);
-        Ok(Matched::new(self, rule, match_index, routes, request.path))
-    }
-
-    /// Returns the rule of a winner, or its refusal if its route is inactive on the listener.
-    #[inline]
-    pub(super) fn served_rule(&self, winner: &Candidate, listener: &str) -> Arc<CompiledRule> {
-        if self.conflicts.waits_on(&winner.rule, listener) {
-            refusal_of_inactive(&winner.rule)
-        } else {
-            Arc::clone(&winner.rule)
-        }
-    }
-
-    /// Works like [`Snapshot::find`], but returns only the rule.
-    pub fn rule_for(
-        &self,
-        routes: AcceptedRoutes,
-        request: &RequestView<'_>,
-    ) -> Option<&CompiledRule> {
-        self.winner(routes, request)
-            .map(|candidate| &*candidate.rule)
-    }
-
     /// Returns the rules of a route.
     pub fn rules_of(&self, key: &ResourceKey) -> Option<&[Arc<CompiledRule>]> {
         self.routes.get(key).map(|route| &*route.rules)
@@ -523,61 +468,6 @@ impl Snapshot {
 
     pub(super) fn note_published(&self) {
         self.published_at.get_or_init(SystemTime::now);
-    }
-
-    #[inline(always)]
-    pub(super) fn winner(
-        &self,
-        routes: AcceptedRoutes,
-        request: &RequestView<'_>,
-    ) -> Option<&Candidate> {
-        let found = self
-            .index
-            .walk(request.host, request.path, &mut |candidate| match self
-                .failure(candidate, routes, request)
-            {
-                None => ControlFlow::Break(candidate),
-                Some(_) => ControlFlow::Continue(()),
-            });
-        found.break_value()
-    }
-
-    /// Returns the first condition that `candidate` fails, ignoring host and path. Lookups and
-    /// explanations share this function, so they always agree.
-    pub(super) fn failure<'t>(
-        &self,
-        candidate: &'t Candidate,
-        routes: AcceptedRoutes,
-        request: &RequestView<'_>,
-    ) -> Option<Failure<'t>> {
-        if routes == AcceptedRoutes::Named && candidate.rule.scope.listeners.is_empty() {
-            return Some(Failure::Listener(&[]));
-        }
-        let rule = &candidate.rule;
-        match self.conflicts.waits_on(rule, request.listener)
-            && !self.has_own_guard(rule, request.listener)
-        {
-            true => Some(Failure::Waits),
-            false => match first_failure(candidate, request) {
-                Some(Failure::NotGrpc)
-                    if web_call(request.method, request.headers).is_some()
-                        && self.translates_grpc_web(rule) =>
-                {
-                    match_failure(candidate, request)
-                }
-                failure => failure,
-            },
-        }
-    }
-
-    /// Returns the reason why a rule responds to the requests of `listener` with 500, if it does.
-    pub(super) fn unservable_on<'r>(
-        &self,
-        rule: &'r CompiledRule,
-        listener: &str,
-    ) -> Option<&'r str> {
-        let is_inactive = self.conflicts.waits_on(rule, listener);
-        rule.unservable().or(is_inactive.then_some(INACTIVE))
     }
 
     /// Returns the HTTP routes that name a listener.

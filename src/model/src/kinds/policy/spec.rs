@@ -69,7 +69,8 @@ pub struct PolicySpec {
     pub body_bytes_max: Option<u64>,
     /// The field `authentication.allowedHosts`.
     pub allowed_hosts: Option<AllowedHosts>,
-    /// The [prefix](crate::managed::ManagedBy::confinement) of the namespace to which the policy's callers are confined.
+    /// The [prefix](crate::managed::ManagedBy::confinement) of the namespace to which the policy's callers
+    /// are confined.
     pub namespace: Option<Arc<str>>,
     /// The field `authentication.apiKey.headers`.
     pub key_headers: Vec<HeaderName>,

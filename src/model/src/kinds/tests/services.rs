@@ -114,7 +114,7 @@ fn good_services_are_resolved() {
     assert_eq!(
         empty,
         ServiceSpec {
-            load_balancing: None, ..ServiceSpec::default()
+            load_balancing: None,
             policies: Box::default(),
             endpoints: vec![],
             protocol,
@@ -122,7 +122,8 @@ fn good_services_are_resolved() {
             connect_timeout,
             health_check: None,
             discovery: None,
-            overload: None
+            overload: None,
+            ..ServiceSpec::default()
         }
     );
     let document = json!({

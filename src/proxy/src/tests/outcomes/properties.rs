@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use itertools::Itertools as _;
-use raftgate_model::spec::{Guard, PolicySpec};
+use raftgate_model::spec::Guard;
 use raftgate_model::{Kind, Name, ResourceKey};
 use raftgate_table::decision::{Decision, Ending, Facts, Obstacle};
 use raftgate_table::impact::{Amount, Comparison, Effect, ResponseOrigin, Shape};

@@ -6,7 +6,7 @@ use raftgate_model::Kind::{Policy, Route, Service};
 use raftgate_observe::{ExportKeys, Propagator, Propagators};
 use serde_json::json;
 
-use super::{PARENT, Span, StatusCode, TRACE, Traced, hex, value};
+use super::{PARENT, Span, StatusCode, TRACE, Traced, value};
 use crate::tests::clock::{pass, passing};
 use crate::tests::gateway::{Backend, OK, block_until, field, refusing, service, status};
 
