@@ -63,7 +63,6 @@ impl fmt::Debug for Sampling {
 }
 
 /// Generates [`Metrics`] and its constructor from one declaration per family.
-
 macro_rules! families {
     ($(
         $(#[doc = $doc:literal])+

@@ -57,7 +57,7 @@ impl Key {
         derived(b"digest", material.as_mut())?;
         let digest = hmac::Key::new(hmac::HMAC_SHA256, material.as_ref());
         Ok(Key {
-            id: hex::encode(&id),
+            id: hex::encode(id),
             cipher,
             digest,
         })

@@ -183,13 +183,13 @@ pub(crate) async fn admit(
     }
     let former = wire::read_cluster_id(&request.cluster_id);
     let former = former.map_err(|error| MemberError::Refused(error.to_string()))?;
-    if let Some(former) = former.filter(|former| *former != cluster) {
-        if !is_ephemeral || !core.states.borrow().succeeds(&former.to_string()) {
-            return Err(MemberError::Refused(format!(
-                "the joining node serves the configuration of cluster {former}, and cluster \
-                 {cluster} was not recovered or restored from it; restart the node to join anyway"
-            )));
-        }
+    if let Some(former) = former.filter(|former| *former != cluster)
+        && !(is_ephemeral && core.states.borrow().succeeds(&former.to_string()))
+    {
+        return Err(MemberError::Refused(format!(
+            "the joining node serves the configuration of cluster {former}, and cluster \
+             {cluster} was not recovered or restored from it; restart the node to join anyway"
+        )));
     }
     proposals::raft_to_propose(core)?;
     let level = core.states.borrow().feature_level();

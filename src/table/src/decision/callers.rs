@@ -147,7 +147,7 @@ impl<'a> Gate<'a> {
         let opened = self.applying().filter(|(name, former)| {
             Guard::ALL
                 .into_iter()
-                .any(|guard| is_opened(name, *former, guard))
+                .any(|guard| is_opened(name, former, guard))
         });
         opened.map(|(name, _)| name).collect()
     }

@@ -93,13 +93,13 @@ impl Key {
                 .iter()
                 .map(|(name, value)| format!("{name}:{value}\n"))
                 .join(""),
-            hex::encode(&Sha256::digest(request.body())),
+            hex::encode(Sha256::digest(request.body())),
         );
         let day = time.split('T').next().unwrap_or_default();
         let scope = format!("{day}/{}/route53/aws4_request", region(host));
         let text = format!(
             "AWS4-HMAC-SHA256\n{time}\n{scope}\n{}",
-            hex::encode(&Sha256::digest(canonical))
+            hex::encode(Sha256::digest(canonical))
         );
         let mut key = Zeroizing::new(format!("AWS4{}", *self.secret).into_bytes());
         for part in scope.split('/') {
@@ -108,7 +108,7 @@ impl Key {
         let authorization = format!(
             "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={names}, Signature={}",
             self.id,
-            hex::encode(&hmac_sha256(&key, &text))
+            hex::encode(hmac_sha256(&key, &text))
         );
         headers.push(("authorization", &authorization));
         for (name, value) in headers {
