@@ -315,7 +315,8 @@ impl Snapshot {
         &'a self,
         discovery: &'a Name,
     ) -> impl Iterator<Item = &'a Arc<Service>> {
-        self.discovering
+        self.service_indexes
+            .discovering
             .of(discovery)
             .filter_map(|name| self.service(name))
     }
@@ -335,7 +336,7 @@ impl Snapshot {
             if *kind == Kind::Service {
                 names.insert(name.clone());
             } else if *kind == Kind::Discovery {
-                names.extend(self.discovering.of(name).cloned());
+                names.extend(self.service_indexes.discovering.of(name).cloned());
             }
         }
         let mut add = |(source, _): &EndpointKey| match source {
@@ -345,7 +346,12 @@ impl Snapshot {
             EndpointSource::Discovery {
                 discovery, service, ..
             } => {
-                names.extend(self.discovering.of_service(discovery, service).cloned());
+                names.extend(
+                    self.service_indexes
+                        .discovering
+                        .of_service(discovery, service)
+                        .cloned(),
+                );
             }
         };
         match old {
@@ -355,7 +361,14 @@ impl Snapshot {
                 .for_each(|(key, _)| add(key)),
             None => {
                 new.endpoints().iter().for_each(|(key, _)| add(key));
-                names.extend(self.discovering.0.values().flatten().cloned());
+                names.extend(
+                    self.service_indexes
+                        .discovering
+                        .0
+                        .values()
+                        .flatten()
+                        .cloned(),
+                );
             }
         }
         for name in names {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use raftgate_model::Name;
 
-use super::{CompiledRule, Service, Snapshot};
+use super::endpoints::DiscoveringServices;
+use super::{CompiledRule, MonitoredServices, Service, Snapshot};
 
 /// The maximum number of services that one request passes. It also ends a cycle.
 pub const FALLBACK_CHAIN_MAX: usize = 4;
@@ -16,6 +17,10 @@ pub const FALLBACK_CHAIN_MAX: usize = 4;
 pub(super) struct ServiceIndexes {
     /// The services that have each service as their fallback.
     fronts: OrdMap<Name, OrdSet<Name>>,
+    pub(super) monitored: MonitoredServices,
+    pub(super) discovering: DiscoveringServices,
+    /// The services with `slowStart`.
+    pub(super) slowly_starting: OrdSet<Name>,
     /// The services with `waitForEndpoint`.
     waiting: OrdSet<Name>,
     /// The zone of each address, for the services with `preferZone`.
@@ -23,9 +28,13 @@ pub(super) struct ServiceIndexes {
 }
 
 impl ServiceIndexes {
-    pub(super) fn insert(&mut self, service: &Service) {
+    pub(super) fn insert(&mut self, service: &Arc<Service>) {
         let name = &service.id.name;
         let spec = &service.spec;
+        self.monitored.set(service);
+        self.discovering.add(service);
+        self.slowly_starting
+            .extend(spec.slow_start().map(|_| name.clone()));
         if let Some(fallback) = spec.fallback_service() {
             self.fronts
                 .entry(fallback.clone())
@@ -43,6 +52,9 @@ impl ServiceIndexes {
 
     pub(super) fn remove(&mut self, service: &Service) {
         let name = &service.id.name;
+        self.monitored.remove(name);
+        self.discovering.remove(service);
+        self.slowly_starting.remove(name);
         self.zones.remove(name);
         self.waiting.remove(name);
         if let Some(fallback) = service.spec.fallback_service() {

@@ -1,6 +1,7 @@
 //! The compiled routing table of one revision.
 
 mod lookup;
+mod registries;
 mod update;
 
 use std::sync::{Arc, OnceLock};
@@ -13,6 +14,7 @@ use raftgate_model::spec::{RouteSpec, Rule};
 use raftgate_model::trial::TrialId;
 use raftgate_model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
 
+use self::registries::Registries;
 use super::acme::Acme;
 use super::attachments::Policies;
 use super::certificate::Certificate;
@@ -20,8 +22,8 @@ use super::certificates::Certificates;
 use super::compile::compile_all;
 use super::conflicts::RouteConflicts;
 use super::consumers::Consumers;
-use super::endpoints::DiscoveringServices;
-use super::generated::{Generated, Rejected, generated, may_differ};
+
+use super::generated::may_differ;
 use super::guards::Guards;
 use super::index::Index;
 use super::index::by_key::{Routes, Services};
@@ -71,14 +73,8 @@ pub struct Snapshot {
     pub(super) services: Services,
     pub(super) service_indexes: ServiceIndexes,
     pub(super) shared_endpoints: SharedEndpoints,
-    monitored: MonitoredServices,
-    pub(super) discovering: DiscoveringServices,
-    /// The `Discovery` resources that this node can read.
-    discoveries: OrdSet<Name>,
-    /// The routes and services that were generated from registries.
-    generated: Generated,
-    /// The routes that could not be generated, with the reason.
-    not_generated: Rejected,
+
+    registries: Registries,
     pub(super) certificates: Certificates,
     pub(super) acme: Acme,
     pub(super) login_key: OpenLoginKey,
@@ -95,8 +91,7 @@ pub struct Snapshot {
     /// The total number of regular expressions in all routes.
     pattern_count: usize,
     pub(super) teams: Arc<Teams>,
-    /// The services that have `slowStart`.
-    slowly_starting: OrdSet<Name>,
+
     feature_level: u32,
     published_at: OnceLock<SystemTime>,
     pub(super) trial_tables: Vec<TrialTable>,
@@ -143,11 +138,8 @@ impl Snapshot {
             services: Services::default(),
             service_indexes: ServiceIndexes::default(),
             shared_endpoints: SharedEndpoints::default(),
-            monitored: MonitoredServices::default(),
-            discovering: DiscoveringServices::default(),
-            discoveries: OrdSet::new(),
-            generated: Generated::new(),
-            not_generated: Rejected::new(),
+
+            registries: Registries::default(),
             certificates: Certificates::default(),
             acme: Acme::default(),
             login_key: OpenLoginKey::default(),
@@ -161,7 +153,7 @@ impl Snapshot {
             bound: OrdMap::new(),
             pattern_count: 0,
             teams: Arc::default(),
-            slowly_starting: OrdSet::new(),
+
             feature_level: 0,
             published_at: OnceLock::new(),
             trial_tables: Vec::new(),
@@ -214,7 +206,7 @@ impl Snapshot {
             false => Vec::new(),
         };
         // Skip this step if there are no dynamic endpoints to add to a changed service.
-        if new.endpoints().version() > 0 || !snapshot.discovering.is_empty() {
+        if new.endpoints().version() > 0 || !snapshot.service_indexes.discovering.is_empty() {
             let changed = changes
                 .iter()
                 .filter_map(|(before, after)| after.or(*before))
@@ -227,9 +219,8 @@ impl Snapshot {
     /// Updates the generated routes and services to match `state`, and returns the new and changed
     /// ones.
     fn follow_generated(&mut self, state: &State) -> Vec<Arc<Resource>> {
-        let (new, rejected) = generated(state);
-        let old = std::mem::replace(&mut self.generated, new.clone());
-        self.not_generated = rejected;
+        let old = self.registries.regenerate(state);
+        let new = self.registries.generated.clone();
         let mut changed = Vec::new();
         for item in old.diff(&new) {
             match item {
@@ -255,11 +246,7 @@ impl Snapshot {
         old: &'a Snapshot,
     ) -> impl Iterator<Item = &'a ResourceKey> {
         let stored = self.source.changes_since(&old.source);
-        let generated = old.generated.diff(&self.generated).map(|item| match item {
-            DiffItem::Add(key, _)
-            | DiffItem::Remove(key, _)
-            | DiffItem::Update { new: (key, _), .. } => key,
-        });
+        let generated = self.registries.changes_since(&old.registries);
         stored
             .filter_map(|(before, after)| Some(&after.or(before)?.key))
             .chain(generated)
@@ -271,20 +258,7 @@ impl Snapshot {
         &'a self,
         discovery: &'a Name,
     ) -> impl Iterator<Item = (&'a Name, Option<&'a str>)> {
-        let is_of = move |name: &Name| {
-            name.as_str()
-                .split_once(':')
-                .is_some_and(|(owner, _)| owner == discovery.as_str())
-        };
-        let routes = self
-            .generated
-            .keys()
-            .filter(move |key| key.kind == Kind::Route && is_of(&key.name));
-        let rejected = self
-            .not_generated
-            .iter()
-            .filter(move |(name, _)| is_of(name));
-        let rejected = rejected.map(|(name, reason)| (name, Some(reason.as_str())));
+        let (routes, rejected) = self.registries.routes_of(discovery);
         routes
             .map(|key| (&key.name, self.reason_not_compiled(key)))
             .chain(rejected)
@@ -323,18 +297,19 @@ impl Snapshot {
 
     /// Replaces a service with a new version.
     pub(super) fn set_service(&mut self, service: Arc<Service>) {
-        self.monitored.set(&service);
+        self.service_indexes.monitored.set(&service);
         self.services.insert(service);
     }
 
     /// Returns the services whose endpoints are resolved or health-checked in the background.
     pub fn monitored_services(&self) -> &MonitoredServices {
-        &self.monitored
+        &self.service_indexes.monitored
     }
 
     /// Returns the services that have `slowStart`.
     pub fn slowly_starting_services(&self) -> impl Iterator<Item = &Arc<Service>> {
-        self.slowly_starting
+        self.service_indexes
+            .slowly_starting
             .iter()
             .filter_map(|name| self.service(name))
     }
@@ -427,10 +402,10 @@ impl Snapshot {
             + self.listeners.len()
             + self.streams.all.len()
             + self.detached.routes.len()
-            + self.discoveries.len();
+            + self.registries.discoveries.len();
         let count = routing + self.policies.len() + self.consumers.len() + unparsed.count();
         // Generated resources were counted above, but are not part of the state.
-        count - self.generated.len()
+        count - self.registries.generated.len()
     }
 
     /// Returns the total number of regular expressions in all routes.

@@ -118,11 +118,7 @@ impl Snapshot {
                 if self.may_add_policies(&service) {
                     self.guards.note_service(&service);
                 }
-                self.monitored.set(&service);
-                self.discovering.add(&service);
-                if service.spec.slow_start().is_some() {
-                    self.slowly_starting.insert(resource.key.name.clone());
-                }
+
                 self.services.insert(service);
             }
             Compiled::Certificate(own, request) => {
@@ -135,7 +131,9 @@ impl Snapshot {
                 self.acme.issuers.insert(issuer.name.clone(), issuer);
             }
             Compiled::Discovery => {
-                self.discoveries.insert(resource.key.name.clone());
+                self.registries
+                    .discoveries
+                    .insert(resource.key.name.clone());
             }
             Compiled::Policy(policy) => {
                 self.policies.insert(Arc::clone(&policy));
@@ -271,10 +269,7 @@ impl Snapshot {
                 }
             }
             Kind::Service => {
-                self.monitored.remove(&key.name);
-                self.slowly_starting.remove(&key.name);
                 if let Some(service) = self.services.remove(&key.name) {
-                    self.discovering.remove(&service);
                     self.service_indexes.remove(&service);
                 }
             }
@@ -286,7 +281,7 @@ impl Snapshot {
                 self.acme.issuers.remove(&key.name);
             }
             Kind::Discovery => {
-                self.discoveries.remove(&key.name);
+                self.registries.discoveries.remove(&key.name);
             }
             Kind::Policy => self.policies.remove(&key.name),
             Kind::Consumer => self.consumers.remove(&key.name),
