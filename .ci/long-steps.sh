@@ -106,7 +106,7 @@ step_guard-seeds() {
 }
 
 step_verdict-seeds() {
-    seeds TRIAL_SEEDS=2000 model trial::tests::harmless
+    seeds TRIAL_SEEDS=2000 checks judge::trials::tests::harmless
     seeds JUDGE_SEEDS=10000 admin tests::judge::harmless
 }
 

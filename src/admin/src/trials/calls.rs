@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 
 use futures_util::future::join_all;
 use raftgate_api as api;
+use raftgate_checks::judge::trials::{Judged, TrialRule};
 use raftgate_model::trial::{
-    Cause, Counts, Ended, Judged, Point, Progress, Record, Running, TrialId, Verdict,
+    Cause, Counts, Ended, Point, Progress, Record, Running, TrialId, Verdict,
 };
 use raftgate_model::{State, Stored as _};
 
@@ -86,7 +87,7 @@ pub(super) fn of_running(record: &Record, progress: Option<&Progress>) -> api::T
             bad: [server_errors, client_errors, redirects, slow],
             expected,
             ..
-        } = record.settings.judge(counts);
+        } = TrialRule(&record.settings).judge(counts);
         api::TrialGroup {
             requests,
             server_errors,

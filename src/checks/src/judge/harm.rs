@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use super::norm::Norm;
 use itertools::Itertools as _;
 use raftgate_model::managed::ManagedBy;
-use raftgate_model::trial::{Class, Norm, Outcome, Outcomes, Sender, Share, Symptom};
+use raftgate_model::trial::{Class, Outcome, Outcomes, Sender, Share, Symptom};
 use raftgate_model::{Kind, NodeId, ResourceKey, Revision, State};
 use raftgate_table::impact::{Cohort, HARM_SHARE_MIN, Way};
 

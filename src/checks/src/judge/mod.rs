@@ -12,6 +12,8 @@
 //! | `evidence` | the counts that members exchange |
 //! | `suspect` | says what a revision can cause, and what its undo would open |
 //! | `harm` | compares the counts, and names the revision |
+//! | `norm` | finds the symptoms of an outcome, by comparing it with a control group |
+//! | `trials` | decides whether a trial is worse than its own control group |
 //! | `chance` | the statistical test |
 //! | `outcomes` | lists all affected requests, whatever their cause |
 //! | `dismissals` | the effects that a person has accepted |
@@ -22,9 +24,11 @@ pub mod dismissals;
 pub mod evidence;
 mod handling;
 pub mod harm;
+mod norm;
 pub mod outcomes;
 pub mod suspect;
 mod track;
+pub mod trials;
 pub mod watch;
 
 pub use self::track::SERIES;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::norm::Norm;
 use raftgate_api::OutcomeCount;
-use raftgate_model::trial::{Class, Norm, Outcome, Response, Share, Symptom};
+use raftgate_model::trial::{Class, Outcome, Response, Share, Symptom};
 use raftgate_table::impact::Cohort;
 
 use super::chance::by_chance;

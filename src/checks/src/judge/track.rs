@@ -5,9 +5,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, Instant};
 
+use super::norm::Norm;
 use itertools::Itertools as _;
 use raftgate_model::Revision;
-use raftgate_model::trial::{Norm, Outcome, Outcomes, Response, Sender};
+use raftgate_model::trial::{Outcome, Outcomes, Response, Sender};
 use raftgate_table::impact::{Observation, Way};
 
 use super::changes::{Changes, USES_MAX};

@@ -7,7 +7,7 @@
 
 mod counts;
 mod outcome;
-mod rule;
+
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -20,8 +20,8 @@ use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
 pub use self::counts::{Class, Counts, Group, ROUTES_MAX, Response, Seat, Tally};
-pub use self::outcome::{Media, Norm, Outcome, Outcomes, Sender, Share, Symptom};
-pub use self::rule::{ExcessResponse, Judged, SUCCESSES_MIN};
+pub use self::outcome::{Media, Outcome, Outcomes, Sender, Share, Symptom};
+
 pub use self::settings::{Expectation, Settings, parse_share, percentage};
 use crate::access::Credential;
 use crate::{

@@ -1,7 +1,7 @@
 //! The outcome of a request, and the comparison of two groups of such outcomes.
 //!
 //! Trials and revisions share this. A media type or a delay is bad only next to a control group, so
-//! nodes count plain [`Outcome`]s, and the [`Norm`] is derived from the sum of their counts.
+//! nodes count plain [`Outcome`]s, and the norm is derived from the sum of their counts.
 
 use std::ops::AddAssign;
 use std::time::Duration;
@@ -10,8 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use super::counts::{Class, Response};
 
-/// The share of a control group's responses that makes a media type or a delay normal.
-const NORMAL_SHARE: f64 = 0.9;
 /// The number of a delay's steps in which it doubles.
 const DELAY_STEPS: f64 = 3.0;
 /// The delay of the first step. Shorter ones count as equal.
@@ -36,7 +34,7 @@ pub enum Media {
 
 impl Media {
     /// Returns true if a client that is used to `usual` cannot use this type. The reverse is often a repair.
-    fn disappoints(self, usual: Media) -> bool {
+    pub fn disappoints(self, usual: Media) -> bool {
         match (usual, self) {
             (Media::Html, _) | (_, Media::Page) | (Media::Page, Media::Html) => false,
             (Media::Other, own) => own == Media::Html,
@@ -133,7 +131,8 @@ impl Outcome {
         )
     }
 
-    fn millis(&self) -> f64 {
+    /// Returns the time until the response headers, in milliseconds.
+    pub fn millis(&self) -> f64 {
         DELAY_MILLIS_MIN * (f64::from(self.delay) / DELAY_STEPS).exp2()
     }
 }
@@ -289,87 +288,5 @@ impl Symptom {
             Symptom::Moved => "go to another route",
         };
         text.to_owned()
-    }
-}
-
-/// The usual media type and delay of a control group.
-#[derive(Debug, Clone, Copy)]
-pub struct Norm {
-    /// The media type, if nearly all successes have the same.
-    media: Option<Media>,
-    /// The delay that is slow for other responses, and for a cache's misses.
-    slow_millis: [f64; 2],
-}
-
-impl Norm {
-    /// Derives the norm from a control group.
-    pub fn of(control: &Outcomes) -> Norm {
-        let successes = || {
-            control
-                .iter()
-                .map(|(outcome, _)| outcome)
-                .filter(Outcome::is_success)
-        };
-        let typed = control.share(|outcome| outcome.media.is_some()).part;
-        let is_usual = |media: &Media| {
-            control.share(|outcome| outcome.media == Some(*media)).part >= NORMAL_SHARE * typed
-        };
-        let slow_millis = [false, true].map(|is_miss| {
-            let counts = |outcome: &Outcome| outcome.is_success() && (outcome.is_miss || !is_miss);
-            let succeeded = control.share(counts).part;
-            let is_long = |limit: &Outcome| {
-                counts(limit)
-                    && control
-                        .share(|outcome| counts(outcome) && outcome.delay <= limit.delay)
-                        .part
-                        >= NORMAL_SHARE * succeeded
-            };
-            let usual = successes()
-                .filter(is_long)
-                .min_by_key(|outcome| outcome.delay);
-            let millis = usual.map_or(f64::INFINITY, |outcome| outcome.millis());
-            (3.0 * millis).max(millis + 200.0)
-        });
-        Norm {
-            media: successes()
-                .filter_map(|outcome| outcome.media)
-                .find(is_usual),
-            slow_millis,
-        }
-    }
-
-    /// Returns the worst symptom of an outcome.
-    pub fn symptom(&self, outcome: &Outcome) -> Option<Symptom> {
-        match outcome.response {
-            Response::UNCONNECTED | Response::REFUSED => Some(Symptom::Unconnected),
-            Response::BROKEN => Some(Symptom::Broken),
-            Response(300..) => outcome.response.class().map(Symptom::Status),
-            _ if self
-                .media
-                .zip(outcome.media)
-                .is_some_and(|(usual, own)| own.disappoints(usual)) =>
-            {
-                Some(Symptom::OtherMedia)
-            }
-            _ if outcome.is_unshared => Some(Symptom::Unshared),
-            _ if outcome.millis() >= self.slow_millis[usize::from(outcome.is_miss)] => {
-                Some(Symptom::Slow)
-            }
-            _ if outcome.is_retried => Some(Symptom::Retried),
-            _ => outcome.is_moved.then_some(Symptom::Moved),
-        }
-    }
-
-    /// Returns the share of `outcomes` with a symptom.
-    pub fn share(&self, outcomes: &Outcomes, symptom: Symptom) -> Share {
-        outcomes.share(|outcome| self.symptom(outcome) == Some(symptom))
-    }
-
-    /// Returns the most frequent of the `outcomes` with a symptom.
-    pub fn example(&self, outcomes: &Outcomes, symptom: Symptom) -> Option<Outcome> {
-        let matching = outcomes
-            .iter()
-            .filter(|(outcome, _)| self.symptom(outcome) == Some(symptom));
-        Some(matching.max_by_key(|(_, count)| *count)?.0)
     }
 }

@@ -12,11 +12,11 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use raftgate_checks::judge::trials::{ExcessResponse, Judged, SUCCESSES_MIN, TrialRule};
 use raftgate_model::NodeId;
 use raftgate_model::spec::format_duration;
 use raftgate_model::trial::{
-    Cause, ExcessResponse, Judged, Point, Progress, ROUTES_MAX, Response, SUCCESSES_MIN, Settings,
-    Symptom, Tally, TrialId, Verdict,
+    Cause, Point, Progress, ROUTES_MAX, Response, Settings, Symptom, Tally, TrialId, Verdict,
 };
 use raftgate_table::trial::{FIRST_SHARE, GRANT_TIME};
 
@@ -125,10 +125,13 @@ impl Run {
     ) -> Option<Decision> {
         let failure = self.receive(reports, now).or_else(|| self.silence(now));
         let tally = self.tally();
-        let groups = tally.groups.each_ref().map(|it| self.settings.judge(it));
+        let groups = tally
+            .groups
+            .each_ref()
+            .map(|it| TrialRule(&self.settings).judge(it));
         self.add_point(&groups, now);
         let is_over = self.elapsed(now) >= self.settings.duration;
-        if let Some(finding) = self.settings.failure(&tally, is_over) {
+        if let Some(finding) = TrialRule(&self.settings).failure(&tally, is_over) {
             return Some(Decision::Abort(self.worse(finding, may_name)));
         }
         if let Some(reason) = failure {
@@ -140,7 +143,7 @@ impl Run {
             let rests = tally.without_each_client().map(|rest| {
                 rest.groups
                     .each_ref()
-                    .map(|counts| self.settings.judge(counts))
+                    .map(|counts| TrialRule(&self.settings).judge(counts))
             });
             self.at_end(
                 &rests
@@ -290,7 +293,7 @@ impl Run {
             let reason = "the change was no worse than the current revision";
             return Decision::Promote(Verdict::new(Cause::Passed, reason));
         }
-        if self.settings.is_repair(&[*trial, *control]) {
+        if TrialRule(&self.settings).is_repair(&[*trial, *control]) {
             let reason = "the change was clearly better than the current revision";
             return Decision::Promote(Verdict::new(Cause::Passed, reason));
         }

@@ -11,9 +11,14 @@
 //! Cookies and sessions make the groups unequal. The control group is then scaled to the trial's size.
 //! The symptoms that no status shows are compared cohort by cohort.
 
-use super::counts::{Class, Counts, Response, Tally};
-use super::outcome::{Norm, Outcome, Share, Symptom};
-use super::settings::{Expectation, Settings};
+#[cfg(test)]
+mod tests;
+
+use raftgate_model::trial::{
+    Class, Counts, Expectation, Outcome, Response, Settings, Share, Symptom, Tally,
+};
+
+use super::norm::Norm;
 
 /// The number of successes that a trial needs for a verdict.
 pub const SUCCESSES_MIN: u64 = 50;
@@ -65,10 +70,14 @@ pub struct ExcessResponse {
     pub symptom: Option<(Symptom, Outcome)>,
 }
 
-impl Settings {
+/// The rule of one trial, which has its settings.
+#[derive(Debug, Clone, Copy)]
+pub struct TrialRule<'s>(pub &'s Settings);
+
+impl TrialRule<'_> {
     /// Returns the index of the narrowest expectation that covers `response`.
     fn expectation_of(&self, response: Response) -> Option<usize> {
-        let all = self.expected.iter().enumerate();
+        let all = self.0.expected.iter().enumerate();
         let covering = all.filter(|(_, expectation)| expectation.statuses.contains(&response.0));
         let narrowest = covering.min_by_key(|(_, expectation)| expectation.statuses.len());
         narrowest.map(|(index, _)| index)
@@ -81,7 +90,7 @@ impl Settings {
         let allowance = |&Expectation { share, .. }: &Expectation| {
             (requests * share + DEVIATIONS * (requests * share * (1.0 - share)).sqrt()) as u64
         };
-        let mut left = Vec::from_iter(self.expected.iter().map(allowance));
+        let mut left = Vec::from_iter(self.0.expected.iter().map(allowance));
         let split = |(response, count): (Response, u64)| {
             let expected = self.expectation_of(response).map_or(0, |index| {
                 let taken = count.min(left[index]);
@@ -111,12 +120,12 @@ impl Settings {
     }
 
     /// Returns the worst class up to which the trial has clearly more bad responses.
-    pub(crate) fn worse_class(&self, groups: &[Judged; 2]) -> Option<Class> {
+    fn worse_class(&self, groups: &[Judged; 2]) -> Option<Class> {
         self.class_beyond(groups, DEVIATIONS)
     }
 
-    /// Works like [`Settings::worse_class`] for the comparison at a trial's end.
-    pub(crate) fn doubtful_class(&self, groups: &[Judged; 2]) -> Option<Class> {
+    /// Works like [`TrialRule::worse_class`] for the comparison at a trial's end.
+    fn doubtful_class(&self, groups: &[Judged; 2]) -> Option<Class> {
         self.class_beyond(groups, FINAL_DEVIATIONS)
     }
 
@@ -130,7 +139,8 @@ impl Settings {
             let (own, other) = (up_to(trial), up_to(control));
             let excess = own - scale * other;
             let variance = own + scale * scale * other;
-            excess > deviations * variance.sqrt() && excess > self.tolerance * trial.requests as f64
+            excess > deviations * variance.sqrt()
+                && excess > self.0.tolerance * trial.requests as f64
         })
     }
 
@@ -164,7 +174,7 @@ impl Settings {
         ];
         let mut symptoms = symptoms
             .into_iter()
-            .filter(|symptom| self.compares_speed || *symptom != Symptom::Slow);
+            .filter(|symptom| self.0.compares_speed || *symptom != Symptom::Slow);
         symptoms.find_map(|symptom| {
             // A cohort that fails without the change has no norm.
             let cohorts = tally
@@ -181,7 +191,7 @@ impl Settings {
             }));
             let is_worse = |[own, other]: [Share; 2], deviations| {
                 own.part >= SYMPTOMS_MIN
-                    && own.value() - other.value() > self.tolerance
+                    && own.value() - other.value() > self.0.tolerance
                     && own.deviations_above(other) > deviations
             };
             let sums = [0, 1].map(|group| cohorts.iter().map(|(_, shares, _)| shares[group]).sum());
@@ -212,15 +222,16 @@ impl Settings {
 
     fn failure_of_route(&self, tally: &Tally, is_final: bool) -> Option<ExcessResponse> {
         // One route may have all of an expected share.
-        let mut lenient = self.clone();
-        lenient.expected.iter_mut().for_each(|it| it.share = 1.0);
+        let mut settings = self.0.clone();
+        settings.expected.iter_mut().for_each(|it| it.share = 1.0);
+        let lenient = TrialRule(&settings);
         tally.routes.iter().find_map(|(route, counts)| {
             let groups = counts.each_ref().map(|it| lenient.judge(it));
             let [own, other] = groups.map(|group| group.all_bad());
             let is_broken = is_final
                 && own >= BROKEN_MIN
                 && 2 * own > groups[0].requests
-                && own as f64 > self.tolerance * groups[0].requests as f64
+                && own as f64 > self.0.tolerance * groups[0].requests as f64
                 && other == 0
                 && groups[1].requests > 0;
             let class = lenient.class_beyond(&groups, ROUTE_DEVIATIONS);
