@@ -42,7 +42,7 @@ const OWNED: [(&str, &[&str]); 21] = [
     ("bincode", &["raft"]),
     ("axum", &["admin"]),
     ("arc-swap", &["config", "table"]),
-    ("imbl", &["model", "table"]),
+    ("imbl", &["model", "table", "checks"]),
     ("aws-lc-rs", &["identity", "table", "script"]),
     ("mlua", &["script"]),
     ("jsonwebtoken", &["table"]),

@@ -112,8 +112,12 @@ pub struct AdminState {
     pub limits: Arc<Limits>,
     /// The node's current configuration.
     pub settings: raftgate_config::Settings,
+    /// The holes and losses of the live table.
+    pub guards: Arc<raftgate_checks::witness::Monitor>,
+    /// The node's failed requests, its tails, and the uses of credentials.
+    pub records: Arc<raftgate_observe::RequestRecords>,
     /// The shapes of the node's recent requests.
-    pub shapes: Arc<raftgate_table::impact::Shapes>,
+    pub shapes: Arc<raftgate_table::samples::Shapes>,
     /// The clients that may call the API.
     pub callers: Callers,
     /// This node's listeners. They are used by `/v1/explain`, and to warn about routes bound to

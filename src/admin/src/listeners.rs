@@ -3,8 +3,8 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use raftgate_checks::witness::FileListener;
 use raftgate_model::spec::ListenerRole;
-use raftgate_table::witness::FileListener;
 use raftgate_table::{NodeListeners, OpenListener};
 
 use crate::{AdminState, cluster};

@@ -9,7 +9,7 @@ use raftgate_observe::kept::KeptQuery;
 use raftgate_observe::{
     AuditEntry, Counts, CredentialUses, ErrorGroup, Range, RequesterFilter, RouteFilter, TailFilter,
 };
-use raftgate_table::impact::Samples;
+use raftgate_table::samples::Samples;
 use raftgate_upstream::census::UseReport;
 
 use crate::drains::{drain, ready};

@@ -47,8 +47,9 @@ pub(crate) async fn report(shared: Weak<Shared>, query: Bytes) -> RawReport {
 
 fn immediate_report(shared: &Shared, query: Received) -> RawReport {
     let metrics = &shared.admin.metrics;
+    let records = &shared.admin.records;
     let poll_tail = |id, filter, requester| {
-        let polled = metrics.tails.poll(id, filter, requester, Instant::now());
+        let polled = records.tails.poll(id, filter, requester, Instant::now());
         let (entries, skipped) = polled.map_err(|error| error.to_string())?;
         let objects = serde_json::to_value(entries).and_then(serde_json::from_value);
         Ok((objects.map_err(|error| error.to_string())?, skipped))
@@ -65,10 +66,10 @@ fn immediate_report(shared: &Shared, query: Received) -> RawReport {
         Ports::NAME => query.respond(|Ports| Ok(ports::of_this_node(shared))),
         Cache::NAME => query.respond(|Cache(route)| Ok(metrics.cache_results(&route))),
         Errors::NAME => {
-            query.respond(|Errors(filter)| Ok(metrics.error_groups(&filter, Instant::now())))
+            query.respond(|Errors(filter)| Ok(records.error_groups(&filter, Instant::now())))
         }
         Consumer::NAME => query.respond(|Consumer(name)| {
-            Ok(metrics.uses_of(&Name::new(&name).map_err(|error| error.to_string())?))
+            Ok(records.uses_of(&Name::new(&name).map_err(|error| error.to_string())?))
         }),
         Shapes::NAME => query.respond(|Shapes(wanted)| wanted.report(shared)),
         Roots::NAME => query.respond(|Roots| {
@@ -92,7 +93,7 @@ fn immediate_report(shared: &Shared, query: Received) -> RawReport {
             query.respond(|PollTailOf(id, filter, requester)| poll_tail(id, filter, requester))
         }
         EndTail::NAME => query.respond(|EndTail(id)| {
-            metrics.tails.end(id);
+            records.tails.end(id);
             Ok(())
         }),
         _ => Err(Received::UNKNOWN.to_owned()),

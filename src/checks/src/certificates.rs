@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::witness::FileListener;
 use raftgate_admission::Content;
 use raftgate_model::Timestamp;
 use raftgate_model::{Kind, Name, hostname};
 use raftgate_table::acme::DEFAULT;
-use raftgate_table::witness::FileListener;
 use raftgate_table::{OpenListener, Snapshot};
 
 use crate::change::{Change, Check};

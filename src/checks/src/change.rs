@@ -4,12 +4,12 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::witness::{FileListener, Monitor};
 use raftgate_model::access::Scope;
 use raftgate_model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use raftgate_model::{
     Command, CommandBody, Kind, Operation, Outcome, ResourceKey, State, Timestamp, Transaction,
 };
-use raftgate_table::witness::FileListener;
 use raftgate_table::{NodeListeners, Snapshot};
 
 use crate::findings::Findings;
@@ -43,6 +43,8 @@ pub struct Place {
     pub own_ports: OwnPorts,
     /// Whether the node must not compile the latest revision.
     pub is_frozen: bool,
+    /// The node's findings about guards, whose index makes the check of a write fast.
+    pub guards: Arc<Monitor>,
     /// The client's scope.
     pub scope: Option<Arc<Scope>>,
     /// The current time.

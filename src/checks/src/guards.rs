@@ -1,9 +1,9 @@
-//! Reports the [holes and losses](raftgate_table::witness) that a write causes.
+//! Reports the [holes and losses](crate::witness) that a write causes.
 
 use std::collections::BTreeSet;
 
+use crate::witness::{self, Class};
 use raftgate_model::{Kind, State};
-use raftgate_table::witness::{self, Class};
 
 use crate::change::{Change, Check};
 use crate::findings::Findings;
@@ -32,7 +32,7 @@ fn holes_and_losses(change: &Change, found: &mut Findings) -> Option<()> {
         .listeners
         .iter()
         .filter(|listener| listener.open.role.port.is_none());
-    let mut result = witness::examine(
+    let mut result = change.place.guards.examine(
         &before.table,
         &after.table,
         &Vec::from_iter(of_file.cloned()),

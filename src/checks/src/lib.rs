@@ -13,7 +13,9 @@
 //! | `site` | finds the places at which a table's policies apply, for openings and advice |
 //! | [`advice`] | the checks of one table, for `lint`; a write gets the difference |
 //! | [`risks`], [`accounts`] | the checks of deletes and rollbacks, and of accounts |
-//! | [`judge`] | the statistics that find the real effect of a revision |
+//! | [`witness`] | finds the requests that get around a guard, or have lost one |
+//! | [`impact`] | predicts what another table would do to recent requests |
+//! | [`judge`] | the statistics that find the real effect of a revision or a trial |
 //!
 //! The messages are in [`codes`].
 
@@ -23,6 +25,7 @@ mod certificates;
 mod change;
 mod findings;
 pub mod guards;
+pub mod impact;
 pub mod judge;
 mod listeners;
 pub mod openings;
@@ -32,6 +35,7 @@ mod routes;
 mod services;
 mod site;
 mod streams;
+pub mod witness;
 mod written;
 
 pub use raftgate_api::findings::{

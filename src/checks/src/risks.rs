@@ -5,13 +5,13 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::witness::FileListener;
 use bytes::Bytes;
 use itertools::Itertools as _;
 use raftgate_model::spec::{Chain, RevocationLists, parse_certificate_resource, parse_expiry};
 use raftgate_model::{Kind, Name, Operation, ResourceKey, State, Timestamp};
 use raftgate_table::Snapshot;
 use raftgate_table::acme::DEFAULT;
-use raftgate_table::witness::FileListener;
 use serde_json::Value;
 
 use crate::certificates::date;

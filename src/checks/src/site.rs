@@ -4,10 +4,10 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::witness::FileListener;
 use itertools::iproduct;
 use raftgate_model::spec::{AccessRule, Filter, Guard, Place, PolicySpec};
 use raftgate_model::{Kind, Name, ResourceKey, State, hostname};
-use raftgate_table::witness::FileListener;
 use raftgate_table::{AttachedPolicy, CompiledRule, Snapshot};
 
 /// The claims in which all users of a provider have the same value.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::witness::FileListener;
 use bytes::Bytes;
 use raftgate_admission::{self as admission, Content};
 use raftgate_model::intent::Intent;
@@ -10,7 +11,6 @@ use raftgate_model::managed::ManagedBy;
 use raftgate_model::spec::{ALL_LISTENERS, RouteSpec, ServiceSpec};
 use raftgate_model::{Kind, ResourceKey, State, hostname};
 use raftgate_table::RouteOutline;
-use raftgate_table::witness::FileListener;
 
 use crate::codes;
 use crate::findings::Findings;

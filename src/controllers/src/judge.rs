@@ -17,7 +17,7 @@ use raftgate_model::managed::ManagedBy;
 use raftgate_model::{NodeId, Revision};
 use raftgate_observe::Metrics;
 use raftgate_table::Live;
-use raftgate_table::impact::Shapes;
+use raftgate_table::samples::Shapes;
 
 use crate::members::Members;
 

@@ -6,7 +6,7 @@ use itertools::Itertools as _;
 use parking_lot::Mutex;
 use raftgate_model::{Name, Timestamp};
 
-use super::Metrics;
+use super::RequestRecords;
 
 /// The number of consumers above which the half that has been idle longest is forgotten.
 const CONSUMERS_MAX: usize = 100_000;
@@ -47,11 +47,11 @@ impl PendingUses {
     }
 
     /// Passes the counts on to the node's totals.
-    pub fn flush(&mut self, metrics: &Metrics, now: Timestamp) {
+    pub fn flush(&mut self, records: &RequestRecords, now: Timestamp) {
         if self.0.is_empty() {
             return;
         }
-        let mut all = metrics.consumer_uses.lock();
+        let mut all = records.consumer_uses.lock();
         if all.len() >= CONSUMERS_MAX {
             let last_use = |uses: &CredentialUses| uses.iter().map(|(.., last)| *last).max();
             let median = all
@@ -71,7 +71,7 @@ impl PendingUses {
     }
 }
 
-impl Metrics {
+impl RequestRecords {
     /// Returns the use of a consumer's credentials.
     pub fn uses_of(&self, consumer: &Name) -> CredentialUses {
         let all = self.consumer_uses.lock();

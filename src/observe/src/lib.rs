@@ -21,6 +21,7 @@ mod otlp;
 mod outcome;
 mod policy_failures;
 mod recent_errors;
+mod records;
 mod request_metrics;
 mod requester;
 mod route_series;
@@ -47,6 +48,7 @@ pub use otlp::{
 };
 pub use outcome::{CLIENT_LEFT, RequestOutcome, RequestResult, Side};
 pub use recent_errors::{ErrorExample, ErrorGroup, ErrorKind, ErrorOrigins};
+pub use records::RequestRecords;
 pub use request_metrics::RequestMetrics;
 pub use requester::{Requester, RequesterFilter};
 pub use route_series::NOT_STORED;

@@ -19,7 +19,6 @@ use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use super::counted_routes::CountedRoutes;
 use super::policy_failures::FailingPolicies;
 use super::route_series::NamedRoutes;
-use super::tail::Tails;
 use super::traffic::Traffic;
 
 /// A value that only increases.
@@ -79,19 +78,13 @@ macro_rules! families {
             /// The consumers that have their own label in `policy_refusals`.
             pub counted_consumers: CountedRoutes,
             pub(super) named_routes: Arc<NamedRoutes>,
-
             pub(super) traffic: Arc<std::sync::Mutex<Traffic>>,
-            /// The clients that follow this node's requests.
-            pub tails: Arc<Tails>,
-            pub(super) kept: Arc<super::kept::KeptRequests>,
             pub(super) failing_scripts: Arc<FailingPolicies>,
             pub(super) failing_logins: Arc<FailingPolicies>,
-            pub(super) recent_errors: Arc<super::recent_errors::RecentErrors>,
-            pub(super) consumer_uses: Arc<super::consumer_use::ConsumerUses>,
             pub(super) export: Arc<super::otlp::CurrentExport>,
             pub(super) created: SystemTime,
             sampling: Arc<Mutex<Sampling>>,
-            $( $(#[doc = $doc])+  pub $field: $type, )+
+            $( $(#[doc = $doc])+ pub $field: $type, )+
         }
 
         impl Metrics {
@@ -102,12 +95,11 @@ macro_rules! families {
                 let [timed_routes, counted_consumers] = [TIMED_ROUTES_MAX; 2].map(CountedRoutes::with_names);
                 Metrics {
                     registry, timed_routes, counted_consumers, counted_routes: Default::default(),
-                    named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(),
-                    kept: Arc::default(), failing_scripts: Arc::default(), export: Arc::default(),
+                    named_routes: Arc::default(), traffic: Arc::default(),
+                    failing_scripts: Arc::default(), export: Arc::default(),
                     created: raftgate_base::time::wall(),
                     sampling: Arc::default(),
-                    failing_logins: Arc::default(), recent_errors: Arc::default(),
-                    consumer_uses: Arc::default(), $($field),+
+                    failing_logins: Arc::default(), $($field),+
                 }
             }
         }

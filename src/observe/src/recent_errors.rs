@@ -10,7 +10,7 @@ use raftgate_model::{Name, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::kept::{KeptQuery, KeptRequest};
-use super::{CLIENT_LEFT, Metrics, RequesterFilter, RouteFilter, TailFilter};
+use super::{CLIENT_LEFT, RequestRecords, RequesterFilter, RouteFilter, TailFilter};
 use itertools::Itertools as _;
 
 /// The length of one period. It is the longest time that counts as recent traffic.
@@ -113,7 +113,7 @@ pub(super) struct Periods {
 
 pub(super) type RecentErrors = Mutex<Periods>;
 
-impl Metrics {
+impl RequestRecords {
     fn error_periods(&self, now: Instant) -> MutexGuard<'_, Periods> {
         let mut periods = self.recent_errors.lock();
         let started = *periods.started.get_or_insert(now);
@@ -269,8 +269,8 @@ mod tests {
 
     #[test]
     fn refusals_leave_room_for_failures_and_all_are_forgotten() {
-        let metrics = Metrics::new();
-        metrics.kept().set_budget(1 << 20, Timestamp(0));
+        let records = RequestRecords::default();
+        records.kept.set_budget(1 << 20, Timestamp(0));
         let start = Instant::now();
         let note = |rule, status, now| {
             let kind = ErrorKind {
@@ -279,8 +279,8 @@ mod tests {
                 status,
                 error: None,
             };
-            metrics.note_error_response(kind, now, Revision(7));
-            metrics.kept().add(&KeptRequest {
+            records.note_error_response(kind, now, Revision(7));
+            records.kept.add(&KeptRequest {
                 millis: Timestamp::of(time::wall()).0,
                 route: "a",
                 rule: Some((rule, "")),
@@ -291,14 +291,14 @@ mod tests {
         };
         (0..5000).for_each(|rule| note(rule, 429, start));
         (0..50).for_each(|_| note(0, 502, start));
-        let groups = |now| metrics.error_groups(&RouteFilter::default(), now);
+        let groups = |now| records.error_groups(&RouteFilter::default(), now);
         let later = groups(start + PERIOD);
         let failure = later.iter().find(|it| it.status == 502).unwrap();
         assert_eq!(
             (later.len(), failure.count, failure.examples.len()),
             (GROUPS_MAX / 2 + 1, 50, EXAMPLES_MAX)
         );
-        assert_eq!(metrics.failed_revisions(start + PERIOD)["a"], Revision(7));
+        assert_eq!(records.failed_revisions(start + PERIOD)["a"], Revision(7));
         assert!(groups(start + 2 * PERIOD).is_empty());
     }
 }

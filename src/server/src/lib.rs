@@ -68,8 +68,8 @@ use raftgate_observe::Metrics;
 use raftgate_proxy::{self as proxy, BoundListener, Proxy, ProxyHandle, ProxyOptions};
 use raftgate_raft::Node;
 use raftgate_table::Live;
-use raftgate_table::impact::Shapes;
 use raftgate_table::policy::IssuerKeys;
+use raftgate_table::samples::Shapes;
 use raftgate_upstream::EndpointRegistry;
 use tokio::signal::unix::Signal;
 use tokio::sync::{oneshot, watch};
@@ -170,6 +170,8 @@ struct Server {
     config: NodeConfig,
     settings: Settings,
     shapes: Arc<Shapes>,
+    records: Arc<raftgate_observe::RequestRecords>,
+    guards: Arc<raftgate_checks::witness::Monitor>,
     process: Option<Process>,
     /// The process that this one replaces, until this one serves. Dropping the guard cancels `alone`.
     predecessor: Option<(Predecessor, DropGuard)>,
@@ -323,6 +325,7 @@ impl Server {
             settings: self.settings.clone(),
             membership: self.node.membership_lease(),
             shapes: Arc::clone(&self.shapes),
+            records: Arc::clone(&self.records),
             quic_key_file: Some(self.config.data_dir.join("quic-key")),
             workers: self.config.workers,
         };

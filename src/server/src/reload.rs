@@ -15,8 +15,9 @@ use std::time::{Instant, SystemTime};
 use raftgate_config::{ConfigError, Key, ListenerConfig, NodeConfig};
 use raftgate_model::Timestamp;
 use raftgate_observe::Metrics;
+use raftgate_observe::RequestRecords;
 use raftgate_proxy::BoundListener;
-use raftgate_table::impact::Shapes;
+use raftgate_table::samples::Shapes;
 use raftgate_table::troubles::Trouble;
 use thiserror::Error;
 use tokio::task;
@@ -50,10 +51,10 @@ enum ReloadError {
 }
 
 /// Applies the keys that say how much the node remembers about its requests.
-pub(super) fn size_recorders(config: &NodeConfig, shapes: &Shapes, metrics: &Metrics) {
+pub(super) fn size_recorders(config: &NodeConfig, shapes: &Shapes, records: &RequestRecords) {
     shapes.set_enabled(config.shapes, Instant::now());
     let now = Timestamp::of(SystemTime::now());
-    metrics.kept().set_budget(config.request_bytes(), now);
+    records.kept.set_budget(config.request_bytes(), now);
 }
 
 impl Server {
@@ -108,7 +109,7 @@ impl Server {
         let (added, changed, gone) = self.reload_listeners(&config.listeners).await?;
 
         // Nothing fails from here on.
-        size_recorders(&config, &self.shapes, &self.metrics);
+        size_recorders(&config, &self.shapes, &self.records);
         if let Some(log) = access_log {
             self.sinks.set_access_log(log);
         }

@@ -7,12 +7,18 @@ use std::time::{Duration, Instant, SystemTime};
 use raftgate_admin::Cluster;
 use raftgate_base::clock::now;
 use raftgate_model::{Kind, Name, ResourceKey, State, Timestamp};
+use raftgate_observe::RequestRecords;
 use raftgate_observe::{Metrics, Range};
 use raftgate_table::{Live, Snapshot};
 use tokio::{task, time};
 
 /// Runs until the task is dropped.
-pub(super) async fn maintain(cluster: impl Cluster, live: Arc<Live>, metrics: Metrics) {
+pub(super) async fn maintain(
+    cluster: impl Cluster,
+    live: Arc<Live>,
+    metrics: Metrics,
+    records: Arc<RequestRecords>,
+) {
     let slot_millis = Range::FiveMinutes.step() * 1000;
     drop(metrics.sample_traffic(now()));
     loop {
@@ -21,10 +27,11 @@ pub(super) async fn maintain(cluster: impl Cluster, live: Arc<Live>, metrics: Me
         let table = live.load();
         let state = cluster.state();
         let metrics = metrics.clone();
+        let records = Arc::clone(&records);
         let work = task::spawn_blocking(move || {
             drop(metrics.sample_traffic(now()));
-            metrics.tails.expire(Instant::now());
-            metrics.kept().expire(Timestamp::of(SystemTime::now()));
+            records.tails.expire(Instant::now());
+            records.kept.expire(Timestamp::of(SystemTime::now()));
             sweep(&state, &table, &metrics);
         });
         if let Err(error) = work.await {

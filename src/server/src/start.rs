@@ -16,8 +16,8 @@ use raftgate_proxy::Publisher;
 use raftgate_raft::store::IdentityFile;
 use raftgate_raft::{Node, NodeOptions, RaftSettings};
 use raftgate_table::Live;
-use raftgate_table::impact::Shapes;
 use raftgate_table::policy::IssuerKeys;
+use raftgate_table::samples::Shapes;
 use raftgate_upstream::EndpointRegistry;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -298,13 +298,16 @@ impl Prepared {
         let limits = Arc::new(Limits::default());
         joined.node.share_limits(Arc::clone(&limits));
         let shapes = Arc::new(Shapes::default());
-        reload::size_recorders(config, &shapes, &self.metrics);
+        let records = Arc::default();
+        reload::size_recorders(config, &shapes, &records);
         AdminState {
             cluster: Arc::new(joined.node.clone()),
             live: Arc::clone(&joined.live),
             metrics: self.metrics.clone(),
             callers: self.callers.clone(),
             shapes,
+            records,
+            guards: Arc::default(),
             endpoints,
             issuer_keys,
             limits,
@@ -355,6 +358,8 @@ impl Prepared {
             certificates: self.certificates,
             settings: shared.settings,
             shapes: shared.shapes,
+            records: shared.records,
+            guards: shared.guards,
             endpoints: shared.endpoints,
             issuer_keys: shared.issuer_keys,
             limits: shared.limits,

@@ -55,6 +55,7 @@ impl Server {
         let registries = discovery::Options {
             node: node(),
             live: live(),
+            guards: Arc::clone(&self.guards),
             metrics: metrics(),
             settings: self.settings.clone(),
         };
@@ -65,7 +66,10 @@ impl Server {
         };
         tasks.extend([
             Task::new("certificates", self.certificates.clone().watch()),
-            Task::new("series", series::maintain(node(), live(), metrics())),
+            Task::new(
+                "series",
+                series::maintain(node(), live(), metrics(), Arc::clone(&self.records)),
+            ),
             Task::new(
                 "issuers",
                 issuers.follow(self.config.data_dir.join("issuer-keys.json")),

@@ -10,7 +10,7 @@ pub const CODINGS: [(&str, &str); 3] = [("br", ".br"), ("zstd", ".zst"), ("gzip"
 /// Returns the paths, other than spellings of `path`, that can lead to the same content. They are those
 /// of a directory and its index, of a name with and without an extension, and of a precompressed
 /// copy's original.
-pub(crate) fn of(path: &str, files: &Files) -> Vec<String> {
+pub fn of(path: &str, files: &Files) -> Vec<String> {
     // A lookup skips repeated slashes and decodes escapes, but a rule's path may have those escapes.
     let merged = String::from_iter(path.chars().dedup_by(|a, b| *a == '/' && *b == '/'));
     let decoded = percent_decode_str(&merged).decode_utf8_lossy();

@@ -79,7 +79,7 @@ impl fmt::Display for Bypass {
 
 impl Matched {
     /// Returns true if the rules that match a request for `host` may have different guards.
-    pub(crate) fn is_on_guarded_host(&self, host: &str) -> bool {
+    pub fn is_on_guarded_host(&self, host: &str) -> bool {
         self.snapshot.guards.cover(host)
     }
 
@@ -145,7 +145,7 @@ impl Matched {
 
     /// Returns a guard that only another path of the same file has. A rule counts if it names that
     /// path, and leads to one of `services`.
-    pub(super) fn guarded_alias(
+    pub fn guarded_alias(
         &self,
         request: &RequestView<'_>,
         files: &Files,
@@ -185,7 +185,7 @@ impl Matched {
 
     /// Returns a guard that applies to at least one request for `other`, but not to every request
     /// for this rule.
-    pub(super) fn lacking_guard(&self, other: &CompiledRule, listener: &str) -> Option<Name> {
+    pub fn lacking_guard(&self, other: &CompiledRule, listener: &str) -> Option<Name> {
         let snapshot = &self.snapshot;
         let own_chains = snapshot.policy_chains(&self.rule, listener);
         let is_passed = |name: &Name| {
@@ -366,7 +366,7 @@ impl Search<'_> {
 
 /// Returns the rank of the rule's most specific host pattern that matches `host`. A higher rank
 /// takes precedence.
-pub(super) fn host_specificity(rule: &CompiledRule, host: &str) -> usize {
+pub fn host_specificity(rule: &CompiledRule, host: &str) -> usize {
     let ranks = rule
         .scope
         .hostnames

@@ -87,14 +87,14 @@ impl Consumers {
     }
 
     /// Returns the enabled consumers, except for those of namespaces.
-    pub(crate) fn enabled(&self) -> impl Iterator<Item = &Arc<Consumer>> {
+    pub fn enabled(&self) -> impl Iterator<Item = &Arc<Consumer>> {
         self.by_name
             .values()
             .filter(|consumer| consumer.spec.enabled && !self.confined.contains_key(&consumer.name))
     }
 
     /// Returns the consumers of the namespace with this prefix.
-    pub(crate) fn of_namespace(&self, prefix: &str) -> &Consumers {
+    pub fn of_namespace(&self, prefix: &str) -> &Consumers {
         static NONE: LazyLock<Consumers> = LazyLock::new(Consumers::default);
         self.namespaces.get(prefix).map_or(&*NONE, |it| it)
     }
@@ -142,7 +142,7 @@ impl Consumers {
     }
 
     /// Returns a consumer's signing keys.
-    pub(crate) fn signing_keys(&self, consumer: &Name) -> &[SigningKey] {
+    pub fn signing_keys(&self, consumer: &Name) -> &[SigningKey] {
         self.by_name
             .get(consumer)
             .map_or(&[], |own| &own.spec.signing_keys)

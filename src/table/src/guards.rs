@@ -22,7 +22,7 @@ use super::index::{Index, IndexPosition};
 
 /// The rules in a snapshot that may have a guard. Cloning takes O(1) time.
 #[derive(Debug, Clone)]
-pub(super) struct Guards {
+pub struct Guards {
     /// The services that have policies. The set may include services whose policies have since been
     /// removed.
     services: OrdSet<Name>,
@@ -76,7 +76,7 @@ impl Guards {
     }
 
     /// Returns true if the rules that match a request for `host` may have different guards.
-    pub(super) fn cover(&self, host: &str) -> bool {
+    pub fn cover(&self, host: &str) -> bool {
         self.hosts
             .levels(host, &mut |_| ControlFlow::Break(()))
             .is_break()
@@ -125,7 +125,7 @@ impl Guards {
     }
 
     /// Returns true if a service may have policies.
-    pub(super) fn has_service(&self, name: &Name) -> bool {
+    pub fn has_service(&self, name: &Name) -> bool {
         self.services.contains(name)
     }
 
@@ -154,7 +154,7 @@ impl Guards {
     }
 
     /// Returns true if the rule has policies of its own, or is unreadable and so might have some.
-    pub(super) fn may_have_guards(&self, rule: &CompiledRule) -> bool {
+    pub fn may_have_guards(&self, rule: &CompiledRule) -> bool {
         let has_guarded_service = || {
             rule.rule
                 .backend_refs

@@ -47,11 +47,9 @@
 //! | `preflight` | matches a CORS preflight based on the request that it announces |
 //! | `explain` | repeats the search of [`Snapshot::find`] with reasons; previews a write |
 //! | `trial` | has the tables of trials, their grants and their counts |
-//! | `witness` | finds the requests that get around a guard, or have lost one |
-//! | `impact` | predicts what another table would do to recent requests |
+//! | `samples` | keeps the shapes and outcomes of recent requests |
 //!
-//! No request needs `witness`, or the comparisons in `impact`. They are in this crate because they read
-//! the private indexes of [`Snapshot`].
+//! The crate `checks` analyses tables, and so reads some of the indexes of [`Snapshot`] directly.
 //!
 //! With a million routes, cache misses dominate the cost of a lookup. The data that a lookup reads
 //! is therefore stored together: a trie leaf with its candidates, the rule with its match, and the
@@ -61,7 +59,7 @@
 //! [`policy`] has the policies that guard a request.
 
 pub mod acme;
-mod aliases;
+pub mod aliases;
 mod attachments;
 pub mod body;
 mod bypass;
@@ -77,9 +75,9 @@ mod explain;
 mod generated;
 mod guards;
 mod identity_templates;
-pub mod impact;
+
 mod in_use;
-mod index;
+pub mod index;
 mod listeners;
 mod live;
 mod logins;
@@ -92,6 +90,7 @@ mod purges;
 pub mod quota;
 mod request;
 pub mod rewrite;
+pub mod samples;
 mod services;
 mod shared_endpoints;
 mod slashes;
@@ -101,7 +100,6 @@ mod teams;
 pub mod trial;
 pub mod troubles;
 mod unreadable;
-pub mod witness;
 
 #[cfg(test)]
 mod tests;
@@ -114,8 +112,8 @@ pub use self::index::rule::{CompiledRule, Service, ServiceId, UsualCounter};
 pub use self::namespaces::IssuerProblem;
 pub use self::unreadable::closed_listener;
 pub use aliases::CODINGS;
-pub use attachments::{AttachedPolicy, Attachment, Policy};
-pub use bypass::Bypass;
+pub use attachments::{AttachedPolicy, Attachment, Policy, references};
+pub use bypass::{Bypass, host_specificity};
 pub use certificate::Certificate;
 pub use conflicts::Conflict;
 pub use consumers::{Consumer, Consumers, Credential, credentials};

@@ -19,7 +19,6 @@ use super::snapshot::Snapshot;
 use super::trial::Trials;
 use crate::quota::Meters;
 use crate::troubles::Troubles;
-use crate::witness::Monitor;
 
 /// The number of recent publications whose time is recorded.
 pub const PUBLICATIONS_MAX: usize = 4_096;
@@ -52,7 +51,7 @@ pub struct Live {
     listeners: watch::Sender<(Option<Revision>, Arc<NodeListeners>)>,
     trials: Trials,
     harmful_objects: watch::Sender<Vec<(ManagedBy, String)>>,
-    pub(crate) guard_monitor: Monitor,
+
     issuer_results: IssuerResults,
     troubles: Troubles,
     member_addresses: ArcSwap<BTreeMap<IpAddr, bool>>,
@@ -82,7 +81,7 @@ impl Live {
             listeners: watch::Sender::default(),
             trials: Trials::default(),
             harmful_objects: watch::Sender::default(),
-            guard_monitor: Monitor::default(),
+
             issuer_results: IssuerResults::default(),
             troubles: Troubles::default(),
             member_addresses: ArcSwap::default(),

@@ -47,7 +47,7 @@ impl Namespaces {
 impl Snapshot {
     /// Returns the prefix of the namespace to which a policy's callers are confined.
     #[inline]
-    pub(crate) fn namespace_of(&self, policy: &Name) -> Option<&Arc<str>> {
+    pub fn namespace_of(&self, policy: &Name) -> Option<&Arc<str>> {
         if self.policies.namespaces.0.is_empty() {
             return None;
         }

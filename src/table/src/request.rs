@@ -23,12 +23,12 @@ pub struct Matched {
     /// The request's path, if the match is a template or an expression. A short path is stored inline.
     path: Option<SmolStr>,
     /// The routes among which the rule was found. They also limit later lookups for the request.
-    pub(super) routes: AcceptedRoutes,
+    pub routes: AcceptedRoutes,
 }
 
 impl Matched {
     /// Creates the result for a match that succeeded on `path`.
-    pub(super) fn new(
+    pub fn new(
         snapshot: Arc<Snapshot>,
         rule: Arc<CompiledRule>,
         match_index: usize,

@@ -111,7 +111,7 @@ impl Snapshot {
     }
 
     /// Returns the services that can pass requests to a service.
-    pub(super) fn fronts_of<'a>(&'a self, name: &Name) -> Vec<&'a Name> {
+    pub fn fronts_of<'a>(&'a self, name: &Name) -> Vec<&'a Name> {
         let direct = |name: &Name| self.service_indexes.fronts.get(name).into_iter().flatten();
         let mut fronts: Vec<&Name> = direct(name).collect();
         // Each service has one fallback, so only a cycle through `name` repeats a service.

@@ -18,8 +18,8 @@ type Ranked = OrdMap<(Revision, Name), Arc<CompiledRule>>;
 
 /// All TCP and TLS routes. Cloning takes O(1) time.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Streams {
-    pub(super) all: OrdMap<ResourceKey, Arc<CompiledRoute>>,
+pub struct Streams {
+    pub all: OrdMap<ResourceKey, Arc<CompiledRoute>>,
     by_claim: OrdMap<(Kind, String), Ranked>,
 }
 

@@ -9,12 +9,12 @@ use percent_encoding::percent_decode_str;
 use raftgate_api as api;
 use raftgate_checks::Site;
 use raftgate_checks::advice::Dismissed;
+use raftgate_checks::witness::{self, openings};
 use raftgate_checks::{Class, Fact, codes};
 use raftgate_model::State;
 use raftgate_model::spec::Subject;
 use raftgate_model::{Kind, Name, ResourceKey, Stored as _};
 use raftgate_table::Snapshot;
-use raftgate_table::witness::{self, openings};
 
 use crate::Shared;
 use crate::impact::guards::listeners;

@@ -1,4 +1,4 @@
-//! Reports the [holes and losses](raftgate_table::witness) of the live table in `status`.
+//! Reports the [holes and losses](raftgate_checks::witness) of the live table in `status`.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -7,9 +7,9 @@ use itertools::Itertools as _;
 use raftgate_checks::guards::describe;
 use raftgate_checks::judge::dismissals::is_wholly_dismissed;
 use raftgate_checks::judge::suspect::is_managed;
+use raftgate_checks::witness::{self, FileListener};
 use raftgate_checks::{Finding, codes};
 use raftgate_model::{Kind, Name, State};
-use raftgate_table::witness::{self, FileListener};
 use tokio::sync::Mutex;
 
 use crate::Shared;
@@ -68,7 +68,7 @@ fn reported<'a>(
 
 /// Returns the holes that this node has found, unless they are dismissed.
 pub(crate) fn holes(shared: &Shared, state: &State) -> Vec<Finding> {
-    let findings = shared.admin.live.guard_findings();
+    let findings = shared.admin.guards.findings();
     let holes = reported(findings.all.iter(), state).filter(|finding| finding.class.is_hole());
     holes.map(|finding| describe(finding, state)).collect()
 }
@@ -76,7 +76,7 @@ pub(crate) fn holes(shared: &Shared, state: &State) -> Vec<Finding> {
 /// Returns the losses that this node has found, for the other members.
 pub(crate) fn losses(shared: &Shared) -> Vec<witness::Finding> {
     let state = shared.admin.cluster.state();
-    let findings = shared.admin.live.guard_findings();
+    let findings = shared.admin.guards.findings();
     let losses = reported(findings.all.iter(), &state).filter(|finding| finding.class.is_loss());
     losses.take(NOTICES_MAX).cloned().collect()
 }
@@ -86,8 +86,8 @@ fn refresh(shared: &Shared) {
     let state = shared.admin.cluster.state();
     let findings = shared
         .admin
-        .live
-        .examine_guards(&state, Some(listeners(shared)));
+        .guards
+        .follow(&shared.admin.live, &state, Some(listeners(shared)));
     let count = reported(findings.all.iter(), &state).count()
         + super::openings::current(shared, &state).len();
     shared.admin.metrics.guard_findings.set(count as i64);
@@ -103,7 +103,7 @@ pub(crate) async fn catch_up(shared: &Arc<Shared>) -> bool {
             .nth(AWAITED_MATCHES_MAX)
             .is_some()
     {
-        return shared.admin.live.guard_findings().until >= table.revision;
+        return shared.admin.guards.findings().until >= table.revision;
     }
     let own = Arc::clone(shared);
     ends_in_time(&shared.guard_turn, move || refresh(&own)).await
@@ -149,7 +149,7 @@ pub(crate) fn notices<'a>(
     state: &State,
     client: &Principal,
 ) -> Vec<Finding> {
-    let own = shared.admin.live.guard_findings();
+    let own = shared.admin.guards.findings();
     let earlier = of_members
         .filter(|finding| finding.revision <= own.since)
         .cloned()

@@ -8,14 +8,13 @@ use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
 use raftgate_api as api;
+use raftgate_checks::impact::{Assessment, Comparison, Effect, HARM_SHARE_MIN, Line, REQUESTS_MIN};
 use raftgate_controllers::members::Reports;
 use raftgate_model::hostname::intersect;
 use raftgate_model::spec::format_duration;
 use raftgate_model::{Kind, ResourceKey, State};
 use raftgate_table::RouteOutline;
-use raftgate_table::impact::{
-    Assessment, Comparison, Effect, HARM_SHARE_MIN, Line, REQUESTS_MIN, Samples, Shape,
-};
+use raftgate_table::samples::{Samples, Shape};
 
 use super::wording::{former_route, predicted, sees, sees_requests, subject};
 use crate::Shared;

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
+use raftgate_checks::impact::{Effect, Line};
 use raftgate_model::Kind;
-use raftgate_table::impact::{Effect, Line, RouteId};
+use raftgate_table::samples::RouteId;
 
 use crate::access::Principal;
 

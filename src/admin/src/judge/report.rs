@@ -7,7 +7,7 @@ use raftgate_checks::{Cause, Finding, codes};
 use raftgate_model::access::Role;
 use raftgate_model::trial::{Class, Sender, Symptom};
 use raftgate_model::{Kind, Revision, State};
-use raftgate_table::impact::Way;
+use raftgate_table::samples::Way;
 
 use crate::access::Principal;
 use crate::impact::wording::{named, percent};

@@ -288,6 +288,7 @@ pub(super) struct Api {
     pub(super) phase: watch::Sender<Phase>,
     pub(super) seen: Seen,
     pub(super) metrics: Metrics,
+    pub(super) records: Arc<raftgate_observe::RequestRecords>,
     audit_file: NamedTempFile,
 }
 
@@ -337,6 +338,7 @@ impl Api {
         let start = tokio::time::Instant::now();
         let audit_file = NamedTempFile::new().expect("a file");
         let audit_log = AuditLog::open(Some(audit_file.path()), metrics.audit_log_dropped.clone());
+        let records = Arc::default();
         let state = AdminState {
             cluster: node.unwrap_or_else(|| Arc::clone(&cluster) as _),
             live: Arc::clone(&live),
@@ -346,6 +348,8 @@ impl Api {
             limits: Arc::default(),
             settings: Default::default(),
             shapes: Arc::default(),
+            guards: Arc::default(),
+            records: Arc::clone(&records),
             callers,
             listeners: watch::channel(
                 [
@@ -374,6 +378,7 @@ impl Api {
             phase,
             seen,
             metrics,
+            records,
             audit_file,
         }
     }

@@ -93,7 +93,7 @@ async fn status_and_traffic_show_only_the_scope() {
 #[tokio::test]
 async fn a_tail_is_filtered_censored_and_audited() {
     let (teams, shop) = two_teams().await;
-    let tails = &teams.api.metrics.tails;
+    let tails = &teams.api.records.tails;
     let requests = async {
         let call = json!({"call": "GET /v1/tail", "account": "shop"});
         teams.api.expect_audit(&call).await;
@@ -198,7 +198,7 @@ async fn a_path_lists_policies_in_the_order_of_their_checks() {
 async fn kept_requests_are_scoped_censored_and_audited() {
     let (teams, shop) = two_teams().await;
     let now = Timestamp::of(SystemTime::now());
-    let kept = teams.api.metrics.kept();
+    let kept = &teams.api.records.kept;
     kept.set_budget(1 << 20, now);
     let attempt = KeptAttempt {
         service: "bank-db".to_owned(),

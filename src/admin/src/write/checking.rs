@@ -32,6 +32,7 @@ pub(crate) async fn examine(
         node: Some(shared.admin.node_listeners()),
         listeners: shared.admin.http_listeners(),
         own_ports,
+        guards: Arc::clone(&shared.admin.guards),
         is_frozen: live.is_frozen(),
         scope: call.principal.scope.clone(),
         now: now(),

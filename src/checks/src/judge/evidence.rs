@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftgate_model::trial::{Outcomes, Response};
 use raftgate_model::{NodeId, Revision};
-use raftgate_table::impact::{Cohort, Way};
+use raftgate_table::samples::{Cohort, Way};
 use serde::{Deserialize, Serialize};
 
 use super::handling::Difference;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use itertools::Itertools as _;
 use raftgate_model::spec::Filter;
 use raftgate_model::trial::Sender;
-use raftgate_table::impact::Observation;
+use raftgate_table::samples::Observation;
 use raftgate_table::{CompiledRule, Service};
 use serde::{Deserialize, Serialize};
 

@@ -6,11 +6,12 @@
 use std::collections::BTreeSet;
 
 use super::norm::Norm;
+use crate::impact::HARM_SHARE_MIN;
 use itertools::Itertools as _;
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::trial::{Class, Outcome, Outcomes, Sender, Share, Symptom};
 use raftgate_model::{Kind, NodeId, ResourceKey, Revision, State};
-use raftgate_table::impact::{Cohort, HARM_SHARE_MIN, Way};
+use raftgate_table::samples::{Cohort, Way};
 
 use super::chance::by_chance;
 use super::dismissals::is_dismissed;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::norm::Norm;
 use raftgate_api::OutcomeCount;
 use raftgate_model::trial::{Class, Outcome, Response, Share, Symptom};
-use raftgate_table::impact::Cohort;
+use raftgate_table::samples::Cohort;
 
 use super::chance::by_chance;
 use super::evidence::Counts;

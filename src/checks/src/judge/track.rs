@@ -9,7 +9,7 @@ use super::norm::Norm;
 use itertools::Itertools as _;
 use raftgate_model::Revision;
 use raftgate_model::trial::{Outcome, Outcomes, Response, Sender};
-use raftgate_table::impact::{Observation, Way};
+use raftgate_table::samples::{Observation, Way};
 
 use super::changes::{Changes, USES_MAX};
 use super::evidence::{Counts, PERIOD_ENDS};

@@ -9,10 +9,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::impact::route_of;
 use itertools::Itertools as _;
 use raftgate_model::{Revision, State};
 use raftgate_table::Snapshot;
-use raftgate_table::impact::{Cohort, Observation};
+use raftgate_table::samples::{Cohort, Observation};
 
 use super::changes::Changes;
 use super::evidence::{Cases, Coverage, Evidence};
@@ -224,7 +225,8 @@ impl Watch {
                 .iter()
                 .filter(|(cohort, track)| !cohort.has_connections() && !track.seen.is_empty());
             BTreeSet::from_iter(
-                cohorts.filter_map(|(cohort, _)| Some(cohort.route_in(table)?.to_string())),
+                cohorts
+                    .filter_map(|(cohort, _)| Some(route_of(table, &cohort.shape())?.to_string())),
             )
         });
         let about = |revision: Revision| {

@@ -43,6 +43,8 @@ pub struct Options {
     /// The live configuration, which decrypts tokens and passwords and provides client
     /// certificates.
     pub live: Arc<Live>,
+    /// The holes and losses of the live table.
+    pub guards: Arc<raftgate_checks::witness::Monitor>,
     /// This node's metrics.
     pub metrics: Metrics,
     /// The node's current configuration.

@@ -1,4 +1,4 @@
-//! Assigns the [holes and losses](raftgate_table::witness) and the [openings](raftgate_checks::openings) of the
+//! Assigns the [holes and losses](raftgate_checks::witness) and the [openings](raftgate_checks::openings) of the
 //! live table to objects.
 
 use std::collections::BTreeMap;
@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use itertools::Itertools as _;
 use raftgate_checks::Finding;
 use raftgate_checks::openings::generated;
+use raftgate_checks::witness::Class;
 use raftgate_model::managed::namespace_prefix;
 use raftgate_model::{Kind, Name, State};
-use raftgate_table::witness::Class;
 
 use super::served::Served;
 use crate::server::{Id, ObjectKind};

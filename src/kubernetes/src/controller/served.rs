@@ -12,11 +12,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raftgate_api::NodePorts;
+use raftgate_checks::witness::Findings;
 use raftgate_controllers::discovery::Options;
 use raftgate_model::{Kind, Name, NodeId, Revision};
 use raftgate_raft::MemberStatus;
 use raftgate_table::IssuerProblem;
-use raftgate_table::witness::Findings;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -142,10 +142,11 @@ async fn track(
         if let Some(result) = examination.try_join_next() {
             checked(result);
         }
-        served.findings = live.guard_findings();
+        served.findings = options.guards.findings();
         if examination.is_empty() && served.findings.until != table.revision {
             let state = state.clone();
-            examination.spawn_blocking(move || live.examine_guards(&state, None));
+            let guards = Arc::clone(&options.guards);
+            examination.spawn_blocking(move || guards.follow(&live, &state, None));
         }
         served.openings = search.advance(&table, &state, own_ports(&options));
         if let Some(found) =

@@ -29,6 +29,7 @@ pub(crate) struct Writer {
     events: Events,
     served: Served,
     live: Live,
+    guards: raftgate_checks::witness::Monitor,
     monitor: Monitor,
     /// The objects that may need a write.
     pub(crate) dirty: BTreeSet<Id>,
@@ -45,6 +46,7 @@ impl Writer {
             events: Events::default(),
             served: Served::default(),
             live: Live::new(),
+            guards: Default::default(),
             monitor: Monitor::default(),
             dirty: BTreeSet::new(),
             errors: BTreeMap::new(),
@@ -93,7 +95,7 @@ impl Writer {
             self.served.revision = Some(state.revision());
         }
         self.live.store(Arc::new(table.clone()));
-        self.served.findings = self.live.examine_guards(state, None);
+        self.served.findings = self.guards.follow(&self.live, state, None);
         self.served.blocks = super::blocks::find(&self.live.load(), state).into();
         let member = (1, ["127.0.0.1:9081", "127.0.0.1:7081"]);
         let ports = OwnPorts::of(

@@ -104,6 +104,7 @@ impl Leader {
             node: node.clone(),
             live: Arc::clone(&live),
             metrics: metrics.clone(),
+            guards: Arc::default(),
             settings: Default::default(),
         };
         Leader {
@@ -179,6 +180,7 @@ impl Leader {
             node: self.node.clone(),
             live: Arc::clone(&self.live),
             metrics: self.metrics.clone(),
+            guards: Arc::default(),
             settings: Default::default(),
         }
     }

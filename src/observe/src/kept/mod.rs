@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use self::packed::Packed;
 pub use self::record::{Fault, KeptAttempt, KeptRequest, describe_grpc_status};
 
-use super::{Metrics, RequesterFilter, RouteFilter, TailFilter};
+use super::{RequesterFilter, RouteFilter, TailFilter};
 
 /// The default of `requests.memory`.
 pub const KEPT_BYTES_DEFAULT: u64 = 8 << 20;
@@ -322,12 +322,5 @@ impl KeptRequests {
             dropped,
             started_at,
         }
-    }
-}
-
-impl Metrics {
-    /// Returns the node's failed and slow requests.
-    pub fn kept(&self) -> &KeptRequests {
-        &self.kept
     }
 }

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Uri};
 use raftgate_base::time;
 use raftgate_model::header_value;
 use raftgate_model::trial::{COOKIE_PREFIX, Group, Seat, TrialId};
-use raftgate_table::impact::Cohort;
+use raftgate_table::samples::Cohort;
 use raftgate_table::trial::FIRST_SHARE;
 use raftgate_table::{AcceptedRoutes, CompiledRule, Matched, RequestView, Snapshot};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::request;
 use raftgate_observe::KnownBug;
 use raftgate_table::decision::Facts;
-use raftgate_table::impact::{Cohort, Draw, Observation, Shape, Transport};
+use raftgate_table::samples::{Cohort, Draw, Observation, Shape, Transport};
 use raftgate_table::{Matched, RequestView, Snapshot};
 
 use super::Exchange;

@@ -15,8 +15,8 @@ use raftgate_model::trial::{Response, Sender};
 use raftgate_model::{Name, Revision};
 use raftgate_observe::Tailed;
 use raftgate_observe::{AccessEntry, Completed, Counter, Pair};
-use raftgate_table::impact::{Cohort, Observation, Shape};
 use raftgate_table::policy::{Closed, Section};
+use raftgate_table::samples::{Cohort, Observation, Shape};
 use raftgate_table::{CompiledRule, Matched};
 
 use super::Client;
@@ -266,7 +266,10 @@ impl Drop for StreamRecord {
             self.ending,
             Ending::Closed | Ending::Drained | Ending::Displaced
         );
-        if has_failed || metrics.tails.is_active() || self.worker.recorders.has_sinks.get() {
+        if has_failed
+            || self.worker.records.tails.is_active()
+            || self.worker.recorders.has_sinks.get()
+        {
             self.worker.write_entry(
                 Tailed {
                     entry: self.entry(&completed),

@@ -17,8 +17,8 @@ use raftgate_model::{
 };
 use raftgate_observe::{AccessLog, Metrics, RequestSinks};
 use raftgate_table::Live;
-use raftgate_table::impact::Shapes;
 use raftgate_table::policy::{IssuerKeys, LogoutQueue, QueuedLogout};
+use raftgate_table::samples::Shapes;
 pub(super) use raftgate_testing::wait::block_until;
 use raftgate_upstream::EndpointRegistry;
 use serde_json::{Value, json};
@@ -75,6 +75,7 @@ pub(super) struct Gateway {
     pub(super) queued_logouts: tokio::sync::mpsc::Receiver<QueuedLogout>,
     pub(super) issuer_keys: Arc<IssuerKeys>,
     pub(super) shapes: Arc<Shapes>,
+    pub(super) records: Arc<raftgate_observe::RequestRecords>,
     pub(super) settings: Settings,
     pub(super) membership: MembershipLease,
     pub(super) address: SocketAddr,
@@ -157,6 +158,7 @@ impl Gateway {
         let endpoints = Arc::default();
         let issuer_keys = Arc::default();
         let shapes = Arc::default();
+        let records = Arc::default();
         let (logouts, queued_logouts) = LogoutQueue::new();
         let settings = Settings::default();
         let membership = MembershipLease::default();
@@ -172,6 +174,7 @@ impl Gateway {
             settings: settings.clone(),
             membership: membership.clone(),
             shapes: Arc::clone(&shapes),
+            records: Arc::clone(&records),
             quic_key_file: None,
             workers,
         };
@@ -188,6 +191,7 @@ impl Gateway {
             endpoints,
             issuer_keys,
             shapes,
+            records,
             settings,
             membership,
             address,

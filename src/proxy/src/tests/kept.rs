@@ -14,7 +14,7 @@ use super::gateway::{
 use crate::ListenerOptions;
 
 fn keeping(gateway: Gateway) -> Gateway {
-    gateway.metrics.kept().set_budget(1 << 20, Timestamp(0));
+    gateway.records.kept.set_budget(1 << 20, Timestamp(0));
     gateway
 }
 
@@ -34,8 +34,8 @@ fn kept(gateway: &Gateway, count: usize) -> Vec<Value> {
     };
     let find = || {
         gateway
-            .metrics
-            .kept()
+            .records
+            .kept
             .find(&query, Timestamp(0), |request| json!(request))
             .unwrap()
     };

@@ -43,7 +43,7 @@ impl Worker {
         };
 
         let (completed, requester) = record.filtered();
-        for tail in self.metrics.tails.reserve_for(&completed, &requester) {
+        for tail in self.records.tails.reserve_for(&completed, &requester) {
             tail.push(tailed.clone());
         }
         if has_failed {
@@ -62,7 +62,7 @@ impl Worker {
         } else {
             record.id
         };
-        self.metrics.kept().add(&KeptRequest { id, ..record });
+        self.records.kept.add(&KeptRequest { id, ..record });
     }
 
     /// Counts and keeps a failed handshake. `reason` is the metric's label.

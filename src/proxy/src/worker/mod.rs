@@ -28,6 +28,7 @@ use raftgate_base::membership::MembershipLease;
 use raftgate_base::time;
 use raftgate_config::Settings;
 use raftgate_model::Name;
+use raftgate_observe::RequestRecords;
 use raftgate_observe::{Metrics, RequestSinks, Traces};
 use raftgate_script::{Runner, STACK_BYTES};
 use raftgate_table::policy::{Checks, LogoutQueue};
@@ -80,7 +81,8 @@ pub(super) struct Setup {
     pub(super) renewals: Arc<Renewals>,
     pub(super) logouts: LogoutQueue,
     pub(super) cache: Arc<SharedStore>,
-    pub(super) shapes: Arc<raftgate_table::impact::Shapes>,
+    pub(super) records: Arc<RequestRecords>,
+    pub(super) shapes: Arc<raftgate_table::samples::Shapes>,
     pub(super) waiting: Arc<waiting::Shares>,
     pub(super) flow_count: Arc<NodeCount>,
     pub(super) draining: watch::Receiver<bool>,
@@ -163,6 +165,7 @@ pub(super) struct Worker {
     pub(super) metrics: Metrics,
     pub(super) connections: Connections,
     pub(super) recorders: Recorders,
+    pub(super) records: Arc<RequestRecords>,
     pub(super) settings: Settings,
     pub(super) membership: MembershipLease,
     pub(super) checks: Arc<Checks>,
@@ -215,10 +218,10 @@ impl Recorders {
         self.sinks.replace(sinks);
     }
 
-    fn begin_second(&self, metrics: &Metrics) {
+    fn begin_second(&self, records: &RequestRecords) {
         self.sampler.begin_second();
         let now = raftgate_model::Timestamp::of(time::wall());
-        self.consumer_uses.borrow_mut().flush(metrics, now);
+        self.consumer_uses.borrow_mut().flush(records, now);
     }
 }
 
@@ -287,6 +290,7 @@ impl Worker {
             now: Cell::new(time::now()),
             connections: Connections::new(metrics.downstream_connections.clone()),
             recorders: Recorders::new(setup),
+            records: Arc::clone(&setup.records),
             workers: Arc::clone(&setup.workers),
         }
     }
@@ -418,7 +422,7 @@ async fn run_worker(setup: Setup) {
             worker.sweep_middleware();
             worker.note_slow_clients();
             worker.connections.check_grants(&table);
-            worker.recorders.begin_second(&worker.metrics);
+            worker.recorders.begin_second(&worker.records);
             slots.all.retain(|_, slot| !slot.is_over(index));
         }
         while slots.accepting.try_join_next().is_some() {}

@@ -11,7 +11,7 @@ use http::Method;
 use raftgate_base::time;
 use raftgate_model::trial::{Response, Sender};
 use raftgate_model::{Name, Timestamp};
-use raftgate_table::impact::{Cohort, Draw, Observation, ResponseOrigin, Shape, Shapes};
+use raftgate_table::samples::{Cohort, Draw, Observation, ResponseOrigin, Shape, Shapes};
 use raftgate_table::{CompiledRule, Live, Matched, RequestView};
 
 use super::Worker;

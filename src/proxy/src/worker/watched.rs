@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderName, Response as Head};
 use raftgate_base::time;
 use raftgate_model::trial::{Media, Outcome, Response, Sender};
 use raftgate_observe::{RequestOutcome, RequestResult};
-use raftgate_table::impact::{Observation, Shapes};
+use raftgate_table::samples::{Observation, Shapes};
 use raftgate_table::{RequestView, Service};
 
 use super::trials::Participant;

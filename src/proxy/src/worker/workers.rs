@@ -11,8 +11,8 @@ use raftgate_base::limits::Limits;
 use raftgate_base::membership::MembershipLease;
 use raftgate_config::Settings;
 use raftgate_observe::{Metrics, RequestSinks};
-use raftgate_table::impact::Shapes;
 use raftgate_table::policy::{Checks, IssuerKeys, LogoutQueue};
+use raftgate_table::samples::Shapes;
 use raftgate_table::{Live, OpenListener, UdpProblem};
 use raftgate_upstream::Budgets;
 use raftgate_upstream::census::Census;
@@ -50,6 +50,8 @@ pub struct ProxyOptions {
     pub settings: Settings,
     /// The node's knowledge that it is a member, without which it does not use its cache.
     pub membership: MembershipLease,
+    /// The node's failed requests, its tails, and the uses of credentials.
+    pub records: Arc<raftgate_observe::RequestRecords>,
     /// The store for the shapes of requests.
     pub shapes: Arc<Shapes>,
     /// The file that keeps the node's key for QUIC across restarts.
@@ -136,6 +138,7 @@ impl Proxy {
                 renewals: Arc::clone(&renewals),
                 logouts: options.logouts.clone(),
                 shapes: Arc::clone(&options.shapes),
+                records: Arc::clone(&options.records),
                 waiting: Arc::clone(&waiting),
                 flow_count: Arc::clone(&flow_count),
                 budgets: Arc::clone(&budgets),

@@ -72,7 +72,7 @@ impl AttachedPolicy {
     }
 
     /// Returns true if the request is outside the policy's `appliesTo`.
-    pub(crate) fn is_outside(&self) -> bool {
+    pub fn is_outside(&self) -> bool {
         self.switched_off_by == OUTSIDE_PLACE
     }
 
@@ -84,7 +84,7 @@ impl AttachedPolicy {
 
 /// All policies of a snapshot. Cloning takes O(1) time.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Policies {
+pub struct Policies {
     by_name: OrdMap<Name, Arc<Policy>>,
     /// The policies that attach themselves to listeners.
     pub(crate) of_listeners: OrdMap<Name, Arc<Policy>>,
@@ -93,7 +93,7 @@ pub(super) struct Policies {
     /// The policies that have a script, `telemetry` or `allowedHosts`, which must be found without a visit to all.
     pub(super) listed: OrdMap<Name, Arc<Policy>>,
     /// The policies that have `appliesTo`.
-    pub(super) placed: OrdSet<Name>,
+    pub placed: OrdSet<Name>,
     /// The policies that have a login.
     pub(super) logins: OrdSet<Name>,
     /// The headers in which each policy's templates or login name the caller.
@@ -177,7 +177,7 @@ impl Policies {
         self.quotas.remove(name);
     }
 
-    pub(super) fn guard_listeners(&self) -> bool {
+    pub fn guard_listeners(&self) -> bool {
         self.of_listeners
             .values()
             .any(|policy| policy.spec.has_guard())
@@ -264,7 +264,7 @@ impl Snapshot {
     }
 
     /// Returns true if the policy applies and has a guard, or is missing and so fails closed.
-    pub(super) fn can_refuse(&self, attached: &AttachedPolicy) -> bool {
+    pub fn can_refuse(&self, attached: &AttachedPolicy) -> bool {
         attached.is_missing() || attached.spec().is_some_and(PolicySpec::has_guard)
     }
 
@@ -285,7 +285,7 @@ impl Snapshot {
     }
 
     /// Returns the listeners that routes and policies name.
-    pub(super) fn named_listeners(&self) -> impl Iterator<Item = &str> {
+    pub fn named_listeners(&self) -> impl Iterator<Item = &str> {
         let of_policies = self
             .policies
             .of_listeners
@@ -446,7 +446,7 @@ impl Matched {
 }
 
 /// Returns the policies that a rule and its route name, with the index of each filter.
-pub(super) fn references(rule: &CompiledRule) -> impl Iterator<Item = (usize, &PolicyRef)> {
+pub fn references(rule: &CompiledRule) -> impl Iterator<Item = (usize, &PolicyRef)> {
     rule.rule
         .filters
         .iter()

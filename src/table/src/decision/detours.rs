@@ -24,12 +24,13 @@ use crate::index::rule::{Candidate, CompiledRoute};
 use crate::{Matched, RequestView};
 
 /// The `Content-Type` of a gRPC call.
-pub(crate) const CALL_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
+pub const CALL_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// The routes that have lost their listeners, and are stored only for their guards. Cloning takes O(1) time.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Detached {
-    pub(crate) routes: OrdMap<ResourceKey, Arc<CompiledRoute>>,
+pub struct Detached {
+    /// The routes by key.
+    pub routes: OrdMap<ResourceKey, Arc<CompiledRoute>>,
     written: Index,
     folded: Index,
 }
@@ -56,7 +57,7 @@ impl Detached {
 }
 
 /// Returns the paths as which a backend may read `path`, starting with itself.
-pub(crate) fn spellings(path: &str) -> Vec<Cow<'_, str>> {
+pub fn spellings(path: &str) -> Vec<Cow<'_, str>> {
     let mut all = Vec::new();
     for reading in readings(path).unwrap_or_default() {
         let toggled = toggle_last_slash(&reading.path).map(Cow::Owned);
@@ -106,7 +107,7 @@ fn is_call(candidate: &Candidate, request: &RequestView<'_>) -> bool {
 
 impl Matched {
     /// Returns the same lookup as if `candidate` had won for `path`.
-    pub(crate) fn rival(&self, candidate: &Candidate, path: &str) -> Matched {
+    pub fn rival(&self, candidate: &Candidate, path: &str) -> Matched {
         Matched::new(
             Arc::clone(&self.snapshot),
             Arc::clone(&candidate.rule),

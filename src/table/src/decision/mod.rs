@@ -14,10 +14,8 @@
 //! | `literal` | applies `literalPath` |
 //! | `places` | applies `appliesTo` |
 //! | `protection` | compares the guards and the backends of two rules of one table |
-//! | `callers` | finds the guards whose refused callers other policies admit |
 //! | `detours` | refuses a request that belongs to a guarded rule which cannot take it |
 
-mod callers;
 mod detours;
 mod literal;
 mod obstacle;
@@ -35,8 +33,7 @@ use raftgate_model::accept::prefers_html;
 use raftgate_model::path::{check_slashes, has_dot_segment};
 use raftgate_model::spec::{BackendRef, Failover, Files, Filter, PathModifier, RequestRedirect};
 
-pub(crate) use self::callers::Gate;
-pub(crate) use self::detours::{CALL_TYPE, Detached, spellings};
+pub use self::detours::{CALL_TYPE, Detached, spellings};
 pub use self::obstacle::Obstacle;
 
 use crate::preflight::is_preflight;

@@ -14,14 +14,15 @@ fn has_name(policies: &[AttachedPolicy], name: &Name) -> bool {
 }
 
 impl Snapshot {
-    pub(crate) fn protects(&self, attached: &AttachedPolicy, guard: Guard) -> bool {
+    /// Returns true if a policy has this guard.
+    pub fn protects(&self, attached: &AttachedPolicy, guard: Guard) -> bool {
         attached
             .spec()
             .is_some_and(|sections| sections.protects(guard))
     }
 
     /// Returns true if the requests for two services can reach the same files or endpoints.
-    pub(crate) fn is_same_backend(&self, one: &Service, other: &Service) -> bool {
+    pub fn is_same_backend(&self, one: &Service, other: &Service) -> bool {
         fn directory(service: &Service) -> Option<(&Name, &String)> {
             let files = service.spec.files.as_ref()?;
             Some((&files.root, &files.path))
@@ -56,7 +57,7 @@ impl Snapshot {
     }
 
     /// Returns true if `policies` keep every client out, so that no guard matters.
-    pub(crate) fn stops_all(policies: &[AttachedPolicy]) -> bool {
+    pub fn stops_all(policies: &[AttachedPolicy]) -> bool {
         let mut responses = policies
             .iter()
             .filter_map(|attached| attached.spec()?.respond.as_ref());
@@ -73,11 +74,7 @@ impl Matched {
 
     /// Returns a policy of `wanted` with a guard that `own` lacks, unless the rule is exempt from it, or
     /// has another guard of the same kind. A rate limit does not count.
-    pub(crate) fn skipped_guard(
-        &self,
-        own: &[AttachedPolicy],
-        wanted: &[AttachedPolicy],
-    ) -> Option<Name> {
+    pub fn skipped_guard(&self, own: &[AttachedPolicy], wanted: &[AttachedPolicy]) -> Option<Name> {
         let table = &self.snapshot;
         let is_replaced = |guard| {
             own.iter().any(|attached| {
@@ -102,7 +99,7 @@ impl Matched {
     }
 
     /// Returns a policy with which `other` would guard the backend that `own` reaches without it.
-    pub(crate) fn way_around(
+    pub fn way_around(
         &self,
         own: &Decision<'_>,
         other: &Matched,

@@ -8,15 +8,20 @@ use super::key::text_hash;
 use super::rule::{CompiledRoute, Service};
 use super::trie::HashTrie;
 
-pub(crate) type Routes = ByKey<CompiledRoute>;
-pub(crate) type Services = ByKey<Service>;
+/// The routes of a table.
+pub type Routes = ByKey<CompiledRoute>;
+/// The services of a table.
+pub type Services = ByKey<Service>;
 
 /// A value that contains its own key.
-pub(crate) trait Keyed {
+pub trait Keyed {
+    /// The key.
     type Key: Eq;
 
+    /// Returns the key.
     fn key(&self) -> &Self::Key;
 
+    /// Returns the hash under which the value is stored.
     fn hash(key: &Self::Key) -> u64;
 }
 
@@ -50,7 +55,7 @@ impl Keyed for Service {
 
 /// Values by their unique key. Cloning takes O(1) time, and a change takes O(log n).
 #[derive(Debug)]
-pub(crate) struct ByKey<T>(HashTrie<Arc<T>>);
+pub struct ByKey<T>(HashTrie<Arc<T>>);
 
 impl<T> Clone for ByKey<T> {
     fn clone(&self) -> Self {
@@ -72,8 +77,9 @@ impl<T: Keyed> ByKey<T> {
         ByKey(HashTrie::from_sorted(hashed))
     }
 
+    /// Returns the value that has `key`.
     #[inline]
-    pub(crate) fn get(&self, key: &T::Key) -> Option<&Arc<T>> {
+    pub fn get(&self, key: &T::Key) -> Option<&Arc<T>> {
         self.0.get(T::hash(key), |value| value.key() == key)
     }
 
@@ -91,13 +97,13 @@ impl<T: Keyed> ByKey<T> {
     }
 
     /// Returns all values in arbitrary order.
-    pub(crate) fn values(&self) -> impl Iterator<Item = &Arc<T>> {
+    pub fn values(&self) -> impl Iterator<Item = &Arc<T>> {
         self.0.values()
     }
 
     /// Returns the values that `other` lacks, or has in another allocation. Takes O(changes) time if one map was
     /// derived from the other.
-    pub(crate) fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Arc<T>> {
+    pub fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Arc<T>> {
         self.0.unshared(&other.0).into_iter().filter(|value| {
             let theirs = other.get(value.key());
             theirs.is_none_or(|theirs| !Arc::ptr_eq(theirs, value))

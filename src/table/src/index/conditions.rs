@@ -56,13 +56,18 @@ pub enum Condition {
 
 /// A failed condition, with the value that it requires.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Failure<'t> {
+pub enum Failure<'t> {
     /// A conflicting route of the other kind is active on the request's listener.
     Waits,
+    /// The route is bound to these other listeners.
     Listener(&'t [Box<str>]),
+    /// The route takes only gRPC requests.
     NotGrpc,
+    /// The request has another method.
     Method(&'t http::Method),
+    /// A header is missing, or differs.
     Header(&'t HeaderMatch),
+    /// A query parameter is missing, or differs.
     Query(&'t QueryMatch),
 }
 

@@ -6,7 +6,7 @@ use foldhash::quality::FixedState;
 use imbl::shared_ptr::DefaultSharedPtr;
 
 /// The host pattern of a route without hostnames.
-pub(crate) const ANY_HOST: &str = "*";
+pub const ANY_HOST: &str = "*";
 
 /// The hasher, which uses the same seed on every node and in every run.
 ///

@@ -1,12 +1,12 @@
 //! The index of all candidates by host pattern and path.
 
 pub(super) mod bucket;
-pub(super) mod by_key;
-pub(super) mod conditions;
+pub mod by_key;
+pub mod conditions;
 pub(super) mod depths;
 pub(super) mod hosts;
 pub(super) mod key;
-pub(super) mod rule;
+pub mod rule;
 pub(super) mod shard;
 pub(super) mod trie;
 pub(super) mod walk;
@@ -18,6 +18,7 @@ use raftgate_model::spec::{PathMatch, PathMatchType, Pattern, is_below};
 use self::bucket::{Bucket, Placed};
 use self::depths::{DepthCounts, narrow};
 use self::hosts::{HostId, Hosts};
+pub use self::key::ANY_HOST;
 use self::key::{HostPattern, depth, key, prefix_hash, text_hash};
 use self::rule::Candidate;
 use self::shard::{Shard, fits, literal_prefix, template_tail};
@@ -69,7 +70,7 @@ impl IndexPosition<'_> {
 }
 
 /// Returns true if a normalised path meets a condition. Lookups use the index instead.
-pub(super) fn accepts(condition: &PathMatch, path: &str) -> bool {
+pub fn accepts(condition: &PathMatch, path: &str) -> bool {
     match (&condition.pattern, condition.match_type) {
         (Some(pattern), _) => pattern.matches(path.as_bytes()),
         (None, PathMatchType::PathTemplate) => fits(&condition.value, path),
@@ -93,7 +94,7 @@ fn leading_elements(pattern: &Pattern) -> &str {
 /// counts are removed. Each key occurs once per trie. Patterns with colliding hashes share an
 /// entry, and lookups tell them apart.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Index {
+pub struct Index {
     pub(super) hosts: Hosts,
     pub(super) exact: HashTrie<Bucket>,
     pub(super) prefixes: HashTrie<Bucket>,

@@ -32,14 +32,15 @@ pub struct CompiledRule {
     pub rule_index: u32,
     /// Whether the route is a `GRPCRoute`, which handles only gRPC requests. The flag is stored
     /// here so that requests do not have to read the scope.
-    pub(crate) is_grpc: bool,
+    pub is_grpc: bool,
     /// Whether the route does not compile, or the rule is a refusal. The flag is stored here
     /// so that requests do not have to read the scope.
-    pub(crate) is_unservable: bool,
+    pub is_unservable: bool,
     /// Whether the rule or its route names any policies.
-    pub(crate) has_policies: bool,
+    pub has_policies: bool,
     pub(crate) recorded: RecordedMinute,
-    pub(crate) scope: Arc<Scope>,
+    /// The settings of its route.
+    pub scope: Arc<Scope>,
     /// The cached request metrics for the rule's most common case. Without the cache, looking up
     /// the metrics in a table with ten thousand rules would cost three more cache misses.
     pub usual_counter: UsualCounter,
@@ -149,9 +150,9 @@ impl CompiledRule {
 
 /// The settings that all rules of a route share.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Scope {
+pub struct Scope {
     /// The distinct hostnames, or [`ANY_HOST`] for a route without hostnames.
-    pub(crate) hostnames: Box<[SmolStr]>,
+    pub hostnames: Box<[SmolStr]>,
     /// The listeners that the route is bound to. An empty list means all listeners.
     pub(crate) listeners: Box<[Box<str>]>,
     /// The compilation error, if this node cannot serve the route. The box keeps the field small.
@@ -164,10 +165,11 @@ pub(crate) struct Scope {
 
 /// A route's compiled rules, with the key that is needed to remove them again.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct CompiledRoute {
-    pub(crate) key: ResourceKey,
+pub struct CompiledRoute {
+    /// The route's kind and name.
+    pub key: ResourceKey,
     /// The rules. The list is empty if this node cannot parse any of them.
-    pub(crate) rules: Box<[Arc<CompiledRule>]>,
+    pub rules: Box<[Arc<CompiledRule>]>,
 }
 
 impl CompiledRoute {
@@ -283,9 +285,11 @@ impl Service {
 /// age is determined by its creation revision, and the position within the route breaks any
 /// remaining ties.
 #[derive(Debug, Clone)]
-pub(crate) struct Candidate {
-    pub(crate) rule: Arc<CompiledRule>,
-    pub(crate) match_index: u16,
+pub struct Candidate {
+    /// The rule.
+    pub rule: Arc<CompiledRule>,
+    /// The index of the match in the rule.
+    pub match_index: u16,
     pub(crate) host_index: u16,
     /// Whether the route accepts both HTTP and gRPC requests on every listener. If so, a lookup
     /// does not have to read the scope.
@@ -306,7 +310,8 @@ impl Candidate {
         })
     }
 
-    pub(crate) fn route_match(&self) -> &RouteMatch {
+    /// Returns the candidate's match.
+    pub fn route_match(&self) -> &RouteMatch {
         &self.rule.rule.matches[usize::from(self.match_index)]
     }
 

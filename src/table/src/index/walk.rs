@@ -38,7 +38,7 @@ impl Hashes<'_> {
 
 impl Index {
     /// Visits every candidate whose host and path match, best first, until `visit` breaks.
-    pub(crate) fn walk<'t, B>(
+    pub fn walk<'t, B>(
         &'t self,
         host: &str,
         path: &str,

@@ -98,7 +98,7 @@ pub use self::sessions::{
     CROSS_ORIGIN, LOGIN_COOKIE_PREFIX, LOGOUT_MARK_PREFIX, Session, SessionCookies, SessionError,
     Sessions, is_cross_origin, login_cookie, login_cookies,
 };
-pub(crate) use self::strangers::ADDRESS as STRANGER;
+pub use self::strangers::ADDRESS as STRANGER;
 pub use self::strangers::section_against_strangers;
 pub use self::tokens::Claims;
 use self::tokens::Tokens;

@@ -7,7 +7,7 @@ use raftgate_model::spec::{AccessRule, PolicySpec};
 use super::Section;
 
 /// An address that only a list for the whole internet contains.
-pub(crate) const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 88, 99, 1));
+pub const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 88, 99, 1));
 
 /// Returns a section that refuses all requests of a stranger. An authorization service is assumed to.
 pub fn section_against_strangers(spec: &PolicySpec) -> Option<Section> {

@@ -47,7 +47,7 @@ impl Snapshot {
 
     /// Returns the rule of a winner, or its refusal if its route is inactive on the listener.
     #[inline]
-    pub(crate) fn served_rule(&self, winner: &Candidate, listener: &str) -> Arc<CompiledRule> {
+    pub fn served_rule(&self, winner: &Candidate, listener: &str) -> Arc<CompiledRule> {
         if self.conflicts.waits_on(&winner.rule, listener) {
             refusal_of_inactive(&winner.rule)
         } else {
@@ -65,12 +65,9 @@ impl Snapshot {
             .map(|candidate| &*candidate.rule)
     }
 
+    /// Returns the first candidate whose conditions a request meets.
     #[inline(always)]
-    pub(crate) fn winner(
-        &self,
-        routes: AcceptedRoutes,
-        request: &RequestView<'_>,
-    ) -> Option<&Candidate> {
+    pub fn winner(&self, routes: AcceptedRoutes, request: &RequestView<'_>) -> Option<&Candidate> {
         let found = self
             .index
             .walk(request.host, request.path, &mut |candidate| match self
@@ -84,7 +81,7 @@ impl Snapshot {
 
     /// Returns the first condition that `candidate` fails, ignoring host and path. Lookups and
     /// explanations share this function, so they always agree.
-    pub(crate) fn failure<'t>(
+    pub fn failure<'t>(
         &self,
         candidate: &'t Candidate,
         routes: AcceptedRoutes,

@@ -38,7 +38,7 @@ use super::streams::Streams;
 use super::teams::Teams;
 use super::trial::TrialTable;
 use super::unreadable::closed_listener;
-use super::witness::SharedDirectory;
+
 use crate::decision::Detached;
 
 /// The minimum number of changes that triggers a full rebuild. The changes must also affect at
@@ -62,15 +62,19 @@ pub struct Snapshot {
     pub has_local_endpoints: bool,
     /// The resources of the source state, whose documents are searched for references.
     pub(super) source: State,
-    pub(super) index: Index,
-    pub(super) guards: Guards,
-    pub(super) directory: SharedDirectory,
-    pub(super) detached: Detached,
+    /// The matches of the active routes, by host and path.
+    pub index: Index,
+    /// The hosts and services that guards may cover.
+    pub guards: Guards,
+
+    /// The routes that have no listener left.
+    pub detached: Detached,
     /// The routes by key, used to find a route's candidates when it is removed.
-    pub(super) routes: Routes,
+    pub routes: Routes,
     /// The conflict state, which determines the active routes.
     pub(super) conflicts: RouteConflicts,
-    pub(super) services: Services,
+    /// The services by name.
+    pub services: Services,
     pub(super) service_indexes: ServiceIndexes,
     pub(super) shared_endpoints: SharedEndpoints,
 
@@ -79,10 +83,13 @@ pub struct Snapshot {
     pub(super) acme: Acme,
     pub(super) login_key: OpenLoginKey,
     pub(super) purges: Purges,
-    pub(super) policies: Policies,
+    /// The policies, and the places to which they are attached.
+    pub policies: Policies,
     consumers: Consumers,
-    pub(super) listeners: ListenerResources,
-    pub(super) streams: Streams,
+    /// The `Listener` resources.
+    pub listeners: ListenerResources,
+    /// The routes of connections and datagrams.
+    pub streams: Streams,
     /// The encryption keys used to decrypt secrets during compilation.
     pub(super) keyring: Arc<Keyring>,
     not_compiled: OrdMap<ResourceKey, Arc<str>>,
@@ -131,7 +138,7 @@ impl Snapshot {
             source: State::default(),
             index: Index::default(),
             guards: Guards::new(std::iter::empty(), false),
-            directory: SharedDirectory::default(),
+
             detached: Detached::default(),
             routes: Routes::default(),
             conflicts: RouteConflicts::default(),
@@ -216,6 +223,23 @@ impl Snapshot {
         snapshot.stamp(new, self)
     }
 
+    /// Returns this table, or one with the resources of `state` if that has another revision.
+    pub fn of_revision(self: &Arc<Self>, state: &State) -> Arc<Snapshot> {
+        if self.revision == state.revision() {
+            return Arc::clone(self);
+        }
+        Arc::new(self.with_resources_of(state))
+    }
+
+    /// Returns this table with the resources of another state, to examine its guards.
+    pub fn with_resources_of(&self, state: &State) -> Snapshot {
+        let own = self
+            .source
+            .clone()
+            .with_endpoints(state.endpoints().clone());
+        self.updated(&own, state)
+    }
+
     /// Updates the generated routes and services to match `state`, and returns the new and changed
     /// ones.
     fn follow_generated(&mut self, state: &State) -> Vec<Arc<Resource>> {
@@ -241,10 +265,7 @@ impl Snapshot {
     }
 
     /// Returns the stored and generated resources that differ from those of `old`.
-    pub(super) fn changes_since<'a>(
-        &'a self,
-        old: &'a Snapshot,
-    ) -> impl Iterator<Item = &'a ResourceKey> {
+    pub fn changes_since<'a>(&'a self, old: &'a Snapshot) -> impl Iterator<Item = &'a ResourceKey> {
         let stored = self.source.changes_since(&old.source);
         let generated = self.registries.changes_since(&old.registries);
         stored

@@ -155,7 +155,7 @@ pub(crate) fn expiring_credentials(shared: &Shared, table: &Snapshot) -> Vec<Fin
             .is_some_and(|consumer| consumer.spec.enabled)
     });
     let used = enabled.filter(|(consumer, credential, _)| {
-        let mut uses = shared.admin.metrics.uses_of(consumer).into_iter();
+        let mut uses = shared.admin.records.uses_of(consumer).into_iter();
         uses.any(|(own, _, last)| {
             *own == **credential && last.plus_millis(CREDENTIAL_WARNING_DAYS * DAY_MILLIS) > now()
         })

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Instant;
 
 use raftgate_api::{Alert, Process, Stretch};
+use raftgate_checks::witness;
 use raftgate_checks::{Cause, Fact, Finding, codes, listeners_without_certificate, reason_of};
 use raftgate_controllers::members::Reports;
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{Kind, NodeId, Revision, Timestamp};
 use raftgate_observe::{ErrorOrigins, Machine, RecentTraffic};
 use raftgate_raft::Node;
-use raftgate_table::{Service, Snapshot, witness};
+use raftgate_table::{Service, Snapshot};
 use raftgate_upstream::Exclusion;
 use serde::{Deserialize, Serialize};
 
@@ -120,7 +121,7 @@ impl NodeReport {
                 .collect(),
             last_backup: shared.backups.last_scheduled(),
             zone: shared.admin.settings.get().local.zone.clone(),
-            origins: shared.admin.metrics.error_origins(Instant::now()),
+            origins: shared.admin.records.error_origins(Instant::now()),
             lost_guards: guards::losses(shared),
             suspects: shared.judge.suspects(),
             opens_resources: Some(shared.admin.node_listeners().opens_resources),
@@ -130,7 +131,7 @@ impl NodeReport {
                 factor: stretch.factor,
                 cause: stretch.cause.to_owned(),
             }),
-            failed_revisions: shared.admin.metrics.failed_revisions(Instant::now()),
+            failed_revisions: shared.admin.records.failed_revisions(Instant::now()),
         }
     }
 }

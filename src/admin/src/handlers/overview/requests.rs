@@ -96,8 +96,8 @@ pub(crate) fn of_this_node(shared: &Shared, query: &KeptQuery) -> Result<Report,
     let report =
         shared
             .admin
-            .metrics
-            .kept()
+            .records
+            .kept
             .find(query, Timestamp::of(SystemTime::now()), |request| {
                 api::KeptRequest {
                     node,

@@ -191,7 +191,7 @@ impl Tail {
 
 impl Drop for Tail {
     fn drop(&mut self) {
-        self.shared.admin.metrics.tails.end(self.id);
+        self.shared.admin.records.tails.end(self.id);
         let shared = Arc::clone(&self.shared);
         let query = queries::EndTail(self.id);
         // The task ends within a second. Without it, the members would wait for the tail to expire.

@@ -11,7 +11,7 @@ use raftgate_checks::judge::suspect::undo_risk;
 use raftgate_checks::judge::watch::Watch;
 use raftgate_checks::judge::{harm, outcomes};
 use raftgate_model::trial::Symptom;
-use raftgate_table::impact::Observation;
+use raftgate_table::samples::Observation;
 use serde_json::{Value, json};
 
 use self::world::{World, catalogue, outcome};

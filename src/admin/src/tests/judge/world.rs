@@ -10,7 +10,7 @@ use raftgate_checks::judge::watch::Watch;
 use raftgate_model::trial::{Media, Outcome, Response, Sender};
 use raftgate_model::{Kind, Name, ResourceKey, Revision};
 use raftgate_table::RequestView;
-use raftgate_table::impact::{Cohort, Observation};
+use raftgate_table::samples::{Cohort, Observation};
 use serde_json::{Map, Value, json};
 
 use crate::Cluster as _;

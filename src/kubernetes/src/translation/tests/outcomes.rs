@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 use itertools::{Itertools as _, iproduct};
-use raftgate_table::witness::examine;
+use raftgate_checks::witness::examine;
 use raftgate_testing::seeds;
 use serde_json::{Value, json};
 

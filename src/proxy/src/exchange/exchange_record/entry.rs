@@ -29,7 +29,7 @@ impl ExchangeRecord {
             client: Some(self.client()),
             consumer: self.failure.consumer.as_ref().map_or("", Name::as_str),
         };
-        let tails = worker.metrics.tails.reserve_for(&completed, &requester);
+        let tails = worker.records.tails.reserve_for(&completed, &requester);
         let tracing = fields.tracing.take();
         let trace = tracing.as_ref().map(|tracing| tracing.trace);
         let sampled = tracing.filter(|tracing| tracing.trace.is_sampled);

@@ -292,8 +292,8 @@ impl ExchangeRecord {
             bytes: self.bytes,
             seconds,
         };
-        let metrics = &self.connection.worker().metrics;
-        metrics.kept().add(&request);
+        let records = &self.connection.worker().records;
+        records.kept.add(&request);
         if outcome.status >= 400 {
             let kind = ErrorKind {
                 rule: self
@@ -304,7 +304,7 @@ impl ExchangeRecord {
                 status: outcome.status,
                 error: fault.error(request.outcome),
             };
-            metrics.note_error_response(kind, time::now(), Revision(revision));
+            records.note_error_response(kind, time::now(), Revision(revision));
         }
     }
 }

@@ -178,7 +178,7 @@ impl ExchangeRecord {
         connection.worker().metrics.requests_active.inc();
         let worker = connection.worker();
         let started = time::now();
-        let log = (worker.recorders.has_sinks.get() || worker.metrics.tails.needs_details())
+        let log = (worker.recorders.has_sinks.get() || worker.records.tails.needs_details())
             .then(|| LogFields::of(connection, request, started));
         Box::new(ExchangeRecord {
             started,
@@ -486,9 +486,9 @@ impl Drop for ExchangeRecord {
         }
         if let Some(fields) = self.log.take() {
             self.write_entry(fields, outcome, duration);
-        } else if worker.metrics.tails.is_active() {
+        } else if worker.records.tails.is_active() {
             worker
-                .metrics
+                .records
                 .tails
                 .skip(&self.completed("", outcome, duration));
         }

@@ -41,7 +41,7 @@ impl Observed {
         let (lines, writer) =
             AccessLog::open(Some(log.path()), Metrics::new().access_log_dropped).unwrap();
         let gateway = Gateway::logging(ListenerOptions::default(), documents, Some(lines));
-        gateway.metrics.kept().set_budget(1 << 20, Timestamp(0));
+        gateway.records.kept.set_budget(1 << 20, Timestamp(0));
         gateway.shapes.set_enabled(true, time::now());
         // The workers learn about the judge with their next second.
         block_until("the workers", || {
@@ -60,7 +60,7 @@ impl Observed {
     }
 
     fn tail(&self) -> Vec<Value> {
-        let tails = &self.gateway.metrics.tails;
+        let tails = &self.gateway.records.tails;
         let polled = tails.poll(
             1,
             filter((0, 999)),
@@ -94,8 +94,8 @@ impl Observed {
         };
         let found = self
             .gateway
-            .metrics
-            .kept()
+            .records
+            .kept
             .find(&query, Timestamp(0), |request| json!(request));
         let mut requests = found
             .unwrap()
@@ -173,7 +173,10 @@ impl Observed {
         classes[usize::from(status / 100).max(2) - 2] = 1;
         assert_eq!(of_route.counts.statuses, classes);
 
-        let groups = metrics.error_groups(&RouteFilter::default(), time::now());
+        let groups = self
+            .gateway
+            .records
+            .error_groups(&RouteFilter::default(), time::now());
         let groups = groups.iter().filter(|group| group.route == "r");
         let errors =
             Vec::from_iter(groups.map(|group| (group.status, group.count, group.examples.len())));
@@ -182,7 +185,7 @@ impl Observed {
             Vec::from_iter((status >= 400).then_some((status, 1, 1)))
         );
 
-        let mut origins = metrics.error_origins(time::now()).into_iter();
+        let mut origins = self.gateway.records.error_origins(time::now()).into_iter();
         let origins = origins
             .find(|(route, ..)| route == "r")
             .map(|(.., origins)| origins)

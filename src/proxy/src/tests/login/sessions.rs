@@ -285,15 +285,15 @@ fn only_admins_see_why_a_user_is_not_allowed() {
             site.token(None, "realm_access: {roles: [staff]}")
         );
         site.gateway
-            .metrics
-            .kept()
+            .records
+            .kept
             .set_budget(1 << 20, raftgate_model::Timestamp(0));
         let response = site.visit(&site.session(claims));
         check(&response, "403");
         assert!(!response.contains("groups"), "{response}");
         let recent = || {
             site.gateway
-                .metrics
+                .records
                 .error_groups(&Default::default(), time::now())
         };
         block_until("the record", || {

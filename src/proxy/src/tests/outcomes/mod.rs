@@ -14,8 +14,8 @@ use std::fs;
 
 use fastrand::Rng;
 use itertools::{Itertools as _, izip};
+use raftgate_checks::witness::examine;
 use raftgate_model::{Kind, Name, ResourceKey};
-use raftgate_table::witness::examine;
 use raftgate_testing::seeds;
 
 use self::generator::{Generator, RESOURCES};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
 use itertools::iproduct;
+use raftgate_checks::witness::examine;
 use raftgate_model::{Digest, Kind};
-use raftgate_table::witness::examine;
 use raftgate_testing::seeds;
 use serde_json::json;
 

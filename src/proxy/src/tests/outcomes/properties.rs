@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use itertools::Itertools as _;
+use raftgate_checks::impact::{Comparison, Effect};
+use raftgate_checks::witness::{Class, Finding, Findings};
 use raftgate_model::spec::Guard;
 use raftgate_model::{Kind, Name, ResourceKey};
 use raftgate_table::decision::{Decision, Ending, Facts, Obstacle};
-use raftgate_table::impact::{Amount, Comparison, Effect, ResponseOrigin, Shape};
 use raftgate_table::policy::{CheckedStep, Checks, Question, Section, explain_passed};
-use raftgate_table::witness::{Class, Finding, Findings};
+use raftgate_table::samples::{Amount, ResponseOrigin, Shape};
 use raftgate_table::{AcceptedRoutes, AttachedPolicy, Matched, Snapshot};
 use serde_json::{Value, json};
 
