@@ -19,12 +19,11 @@
 //! | `handlers` | one module per group of calls |
 //! | `judge` | notices and verdicts about the real effect of each revision |
 //! | `impact` | the predicted effect of a change on requests |
-//! | `trials` | tries a change on a share of the requests, and promotes or aborts it |
+//! | `trials` | the calls that start and end trials, and the checks of a promotion |
 //! | `write` | the write path: validation, secret encryption, warnings, proposal |
 //!
-//! The controller of trials is in this crate, because a promotion is a client's write, with all its
-//! checks. Other background work is in `raftgate_controllers`. The bodies of requests and
-//! responses are declared in `raftgate_api`. Configurations are streamed, so they can be of any size:
+//! `raftgate_controllers` runs the trials, drains and probes. The bodies of requests and responses
+//! are declared in `raftgate_api`. Configurations are streamed, so they can be of any size:
 //! `config_upload` receives them, and `config_reader` turns them into operations.
 //!
 //! There are deliberately no redirects to the leader, because a client never needs to know which
@@ -64,6 +63,7 @@ use raftgate_base::task::{Running, Task};
 use raftgate_controllers::backups::{self, Backups};
 use raftgate_controllers::judge::Judge;
 use raftgate_controllers::members::Members;
+use raftgate_controllers::trials::Trials;
 use raftgate_controllers::zones;
 use raftgate_model::Kind;
 use raftgate_observe::{Machine, Metrics};
@@ -150,7 +150,7 @@ struct SharedFields {
     guard_turn: Arc<tokio::sync::Mutex<()>>,
     openings: impact::openings::Openings,
     losses: Losses,
-    trials: trials::controller::Figures,
+    trials: Arc<Trials>,
     arrival: handlers::health::Arrival,
     key_check: handlers::overview::keys::StartCheck,
     turns: Turns,
@@ -264,7 +264,10 @@ fn tasks(shared: &Arc<Shared>) -> Vec<Task> {
     let verdicts = raftgate_controllers::judge::run(Arc::downgrade(&shared.judge), metrics.clone());
     let mut tasks = vec![
         Task::on_admin("verdicts", verdicts),
-        Task::on_admin("trials", trials::controller::run(weak())),
+        Task::on_admin(
+            "trials",
+            raftgate_controllers::trials::run(Arc::downgrade(&shared.trials)),
+        ),
         Task::on_admin("guards", impact::guards::run(weak())),
         Task::on_admin("key-check", handlers::overview::keys::check_start(weak())),
         Task::on_admin("losses", losses::run(weak())),
@@ -296,10 +299,13 @@ fn share(admin: AdminState, mut options: ServingOptions) -> Arc<Shared> {
     let data_dir = options.data_dir.clone();
     let backups = Backups::new(Arc::clone(&cluster), Arc::clone(&live), settings, data_dir);
     Arc::new_cyclic(|shared: &Weak<Shared>| {
+        let host = Weak::<Shared>::clone(shared);
         let shared = shared.clone();
         let members = Arc::new(Members::new(cluster, move |query| {
             Box::pin(responder::report(shared.clone(), query))
         }));
+        let metrics = admin.metrics.clone();
+        let trials = Trials::new(Arc::clone(&members), Arc::clone(&live), metrics, host);
         Shared::from(SharedFields {
             admin,
             budgets: Budgets::new(),
@@ -314,7 +320,7 @@ fn share(admin: AdminState, mut options: ServingOptions) -> Arc<Shared> {
             guard_turn: Arc::default(),
             openings: Default::default(),
             losses: Losses::default(),
-            trials: Default::default(),
+            trials: Arc::new(trials),
             arrival: handlers::health::Arrival::start(),
             key_check: handlers::overview::keys::StartCheck::new(),
             turns: Turns::default(),

@@ -4,19 +4,15 @@ use std::collections::HashMap;
 
 use raftgate_api::{AuditGap as Gap, NodePorts, ServiceEndpoints};
 use raftgate_model::Revision;
-use raftgate_model::trial::{Progress, TrialId};
 use raftgate_observe::kept::KeptQuery;
 use raftgate_observe::{
     AuditEntry, Counts, CredentialUses, ErrorGroup, Range, RequesterFilter, RouteFilter, TailFilter,
 };
 use raftgate_table::impact::Samples;
-use raftgate_upstream::census::UseReport;
 
-use crate::drains::{drain, ready};
 use crate::handlers::overview::report::NodeReport;
 use crate::handlers::overview::{requests, tail};
 use crate::impact::prediction::ShapeQuery;
-use crate::trials::member;
 
 raftgate_controllers::queries! {
     /// Requests the member's traffic and problems.
@@ -49,14 +45,6 @@ raftgate_controllers::queries! {
     pub(crate) Shapes(ShapeQuery) -> Samples;
     /// Requests the names in `files.roots`.
     pub(crate) Roots -> Vec<String>;
-    /// Has the member take part in a trial, and requests its counts.
-    pub(crate) Trial(member::Order) -> member::Report;
-    /// Requests the leader's figures of a trial.
-    pub(crate) TrialProgress(TrialId) -> Option<Progress>;
     /// Requests the revision that the member holds, if any.
     pub(crate) Held -> Option<Revision>;
-    /// Has the member drain endpoints, and requests what it still has open there.
-    pub(crate) Drain(drain::Order) -> UseReport;
-    /// Has the member probe endpoints, and requests the result for each.
-    pub(crate) Probe(ready::Order) -> Vec<Result<(), String>>;
 }

@@ -5,19 +5,21 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use raftgate_controllers::drains::{Drain, Probe};
 use raftgate_controllers::judge::{Evidence, Rivals, Suspects};
 use raftgate_controllers::members::{Query as _, RawReport, Received};
+use raftgate_controllers::trials::{self, Trial, TrialProgress};
 use raftgate_controllers::zones::Zone;
 use raftgate_model::Name;
 use raftgate_raft::Inspector;
 use tokio::runtime::Handle;
 
-use crate::Shared;
 use crate::handlers::endpoints;
 use crate::handlers::overview::report::NodeReport;
 use crate::handlers::overview::{ports, requests};
 use crate::protocol::render::now;
 use crate::queries::*;
+use crate::{Phase, Shared, drains};
 
 /// Returns this node's report as JSON.
 pub(crate) async fn report(shared: Weak<Shared>, query: Bytes) -> RawReport {
@@ -32,13 +34,15 @@ pub(crate) async fn report(shared: Weak<Shared>, query: Bytes) -> RawReport {
             query.respond_later(view).await
         }
         Drain::NAME => {
+            let member = drains::member(shared);
             query
-                .respond_later(|Drain(order)| order.follow(shared))
+                .respond_later(|Drain(order)| order.follow(&member))
                 .await
         }
         Probe::NAME => {
+            let member = drains::member(shared);
             query
-                .respond_later(|Probe(order)| order.follow(shared))
+                .respond_later(|Probe(order)| order.follow(&member))
                 .await
         }
         _ => immediate_report(shared, query),
@@ -75,8 +79,10 @@ fn immediate_report(shared: &Shared, query: Received) -> RawReport {
             let config = shared.admin.settings.get();
             Ok(config.local.roots.keys().map(Name::to_string).collect())
         }),
-        Trial::NAME => query.respond(|Trial(order)| Ok(order.follow(shared))),
-        TrialProgress::NAME => query.respond(|TrialProgress(id)| Ok(shared.trials.of(id))),
+        Trial::NAME => query.respond(|Trial(order)| Ok(order.follow(&trial_member(shared)))),
+        TrialProgress::NAME => {
+            query.respond(|TrialProgress(id)| Ok(shared.trials.own_progress(id)))
+        }
         Suspects::NAME => query.respond(|Suspects| Ok(shared.judge.suspects())),
         Rivals::NAME => query.respond(|Rivals(revision)| Ok(shared.judge.rivals(revision))),
         Evidence::NAME => query.respond(|Evidence(revisions)| shared.judge.evidence(&revisions)),
@@ -96,6 +102,17 @@ fn immediate_report(shared: &Shared, query: Received) -> RawReport {
             Ok(())
         }),
         _ => Err(Received::UNKNOWN.to_owned()),
+    }
+}
+
+fn trial_member(shared: &Shared) -> trials::Member<'_> {
+    let admin = &shared.admin;
+    trials::Member {
+        live: &admin.live,
+        metrics: &admin.metrics,
+        endpoints: &admin.endpoints,
+        issuer_keys: &admin.issuer_keys,
+        is_serving: *admin.phase.borrow() == Phase::Serving && !shared.options.running.is_closed(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds out whether any node can still send something to endpoints, and has the nodes end their streams.
+//! `POST /v1/drains`, and the parameter `wait=drained` of a write.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,36 +6,24 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use raftgate_api::{self as api, DrainState, MissingNode};
-use raftgate_controllers::members::Reports;
+use raftgate_controllers::drains::{drain, place};
 use raftgate_model::access::Scope;
-use raftgate_model::drain::Silenced;
-use raftgate_model::{Kind, NodeId, Revision, State, Stored as _, units};
-use raftgate_model::{Name, ResourceKey};
+use raftgate_model::{Kind, Name, NodeId, ResourceKey, Revision, State, units};
 use raftgate_table::Snapshot;
-use raftgate_upstream::census::{Closing, EndpointUse, Place, Question, UseReport};
-use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use raftgate_upstream::census::{Closing, Place};
 
-use super::check_listed;
-use super::sharing;
-use super::{
-    CATCH_UP_TIME, ROUND_PAUSE, Versions, check_any_node, check_count, place, skipped_nodes,
-};
+use super::{check_any_node, check_count, check_listed, sharing, skipped_nodes};
+use crate::Shared;
 use crate::access::Principal;
 use crate::protocol::body::offload;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, now, ok_at};
+use crate::protocol::render::{Reply, ok_at};
 use crate::write::scoped::check_replaced;
-use crate::{Shared, queries};
 use itertools::Itertools as _;
 
 const GRACE_MAX: Duration = Duration::from_secs(3600);
-/// The time after which a node has stored that a change is committed, so that it also serves it after a crash.
-const STORING_TIME: Duration = Duration::from_millis(100);
-/// The time that must be left for another round.
-const ROUND_TIME: Duration = Duration::from_millis(700);
 
 /// The parameters of a drain.
 #[derive(Debug)]
@@ -99,20 +87,10 @@ impl DrainOptions {
         call: &Call,
         subject: Subject,
     ) -> api::Drain {
-        let mut last = None;
-        let drained = async {
-            let places = subject.places(shared, call).await?;
-            loop {
-                let drain = last.insert(self.round(shared, call, &places).await?);
-                let is_final = matches!(drain.state, DrainState::Drained | DrainState::InUse);
-                if is_final || Instant::now() + ROUND_PAUSE + ROUND_TIME >= call.deadline {
-                    return Ok::<_, Problem>(());
-                }
-                sleep(ROUND_PAUSE).await;
-            }
+        let (mut drain, failure) = match subject.places(shared, call).await {
+            Ok(places) => drain::repeat(call.deadline, || self.round(shared, call, &places)).await,
+            Err(problem) => (api::Drain::default(), Some(problem)),
         };
-        let failure = drained.await.err();
-        let mut drain = last.unwrap_or_default();
         if let Some(problem) = failure {
             drain.state = DrainState::Unknown;
             let id = shared.admin.cluster.status().node_id;
@@ -140,22 +118,10 @@ impl DrainOptions {
             });
         }
         let state = call.read(shared).await?;
-        let order = Order {
-            at_least: Versions::of(&state),
-            places: places.to_vec(),
-            closing: self.closing,
-        };
-        let mut reports = shared
-            .members
-            .slow(&queries::Drain(order), &[], CATCH_UP_TIME)
-            .await;
-        let silenced = silenced(shared, &reports);
-        reports.missing.extend(silenced);
-        // A node that responds counts in any case, because the user may have mistaken its ID.
-        reports
-            .missing
-            .retain(|node| !self.skipped.contains(&node.id));
-        let mut drain = summary(places, reports, &call.principal);
+        let client = &call.principal;
+        let may_name = |route: &str| client.sees(route) && client.services.is_none();
+        let order = drain::Order::new(&state, places.to_vec(), self.closing);
+        let mut drain = drain::round(&shared.members, order, &self.skipped, may_name).await;
         let listers = sharing::listers(shared, places).await?;
         for (endpoint, names) in drain.endpoints.iter_mut().zip(listers) {
             let is_visible = |name: &Name| check_own(&call.principal, name.as_str()).is_ok();
@@ -327,125 +293,4 @@ pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> 
         None => call.trail.poll(),
     }
     Ok(ok_at(shared.admin.cluster.state().revision(), &drain))
-}
-
-/// Returns the ephemeral nodes that were removed for their silence, unless they have joined again.
-fn silenced(shared: &Shared, reports: &Reports<UseReport>) -> Vec<MissingNode> {
-    let members = shared.admin.cluster.status().members;
-    let was_queried = |id: NodeId| {
-        reports.received.iter().any(|(own, _)| *own == id)
-            || reports.missing.iter().any(|node| node.id == id)
-    };
-    let state: State = shared.admin.cluster.state();
-    let gone = Silenced::all(state.status()).filter(|(_, node)| {
-        node.is_recent(now())
-            && !members
-                .iter()
-                .any(|member| member.peer_address == node.address && was_queried(member.id))
-    });
-    gone.filter_map(|(id, node)| {
-        let reason = format!(
-            "it was removed for its silence, and may still proxy at {}",
-            node.address
-        );
-        Some(MissingNode {
-            id: id.parse().ok()?,
-            reason,
-        })
-    })
-    .collect()
-}
-
-/// Adds up the members' reports.
-fn summary(places: &[Place], reports: Reports<UseReport>, client: &Principal) -> api::Drain {
-    let nodes = reports.received.len();
-    let mut sum = UseReport::default();
-    reports
-        .received
-        .into_iter()
-        .for_each(|(_, report)| sum.add(report));
-    let mut sums = sum.sums();
-    let describe = |place: &Place| {
-        let usage = sums.remove(place).unwrap_or_default();
-        let open = open(&usage);
-        let state = if usage.is_in_use {
-            DrainState::InUse
-        } else if !reports.missing.is_empty() {
-            DrainState::Unknown
-        } else if open == api::Open::default() {
-            DrainState::Drained
-        } else {
-            DrainState::Draining
-        };
-        api::EndpointDrain {
-            service: place.service.clone(),
-            address: place.address.clone(),
-            state,
-            open,
-            waiting: usage.waiting,
-            examples: usage
-                .examples
-                .into_iter()
-                .map(|example| {
-                    example.describe(|route| client.sees(route) && client.services.is_none())
-                })
-                .collect(),
-            shared_with: Vec::new(),
-            holds_for: usage.marked_for.map(|time| time.as_secs_f64()),
-        }
-    };
-    let endpoints = Vec::from_iter(places.iter().map(describe));
-    api::Drain {
-        state: endpoints
-            .iter()
-            .map(|endpoint| endpoint.state)
-            .max()
-            .unwrap_or_default(),
-        endpoints,
-        nodes,
-        missing: reports.missing,
-    }
-}
-
-/// Returns the numbers of `usage`.
-pub(crate) fn open(usage: &EndpointUse) -> api::Open {
-    let EndpointUse {
-        requests,
-        websockets,
-        streams,
-        connections,
-        pending,
-        ..
-    } = *usage;
-    api::Open {
-        requests,
-        websockets,
-        streams,
-        connections,
-        pending,
-    }
-}
-
-/// One round of a drain, for a member.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Order {
-    at_least: Versions,
-    places: Vec<Place>,
-    closing: Closing,
-}
-
-impl Order {
-    /// Ends the streams whose time has come, and reports the rest.
-    pub(crate) async fn follow(self, shared: &Shared) -> Result<UseReport, String> {
-        self.at_least.table(shared).await?;
-        let stored_at = Instant::now() + STORING_TIME;
-        let report = shared
-            .admin
-            .endpoints
-            .census(Question::Drain(self.places, self.closing))
-            .await;
-        let report = report.ok_or("the old process of its restart does not report")?;
-        tokio::time::sleep_until(stored_at).await;
-        Ok(report)
-    }
 }

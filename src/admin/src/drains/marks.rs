@@ -8,7 +8,7 @@ use raftgate_checks::{Finding, codes};
 use raftgate_model::drain::{ALL, Action, Claim, DEPLOY, Mark};
 use raftgate_model::{Kind, Name, Outcome, State, Status, units};
 
-use super::{Versions, check_listed, own_service};
+use super::{check_listed, current_table, own_service};
 use crate::Shared;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::current_state;
@@ -152,9 +152,7 @@ async fn check(
     service: &str,
     address: Option<&str>,
 ) -> Result<(), Problem> {
-    let table = Versions::of(state).table(shared).await;
-    let table = table
-        .map_err(|_| Problem::unavailable("this node does not serve the latest changes yet"))?;
+    let table = current_table(shared, state).await?;
     let found = own_service(call, state, &table, service)?;
     call.trail.resource(Kind::Service, service);
     address.map_or(Ok(()), |address| check_listed(found, address))

@@ -2,12 +2,12 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `ready` | probes endpoints from every node, before a write or after a restart |
-//! | `drain` | finds out whether any node can still send something to endpoints, and ends their streams |
+//! | `ready` | selects and checks the endpoints to probe, before a write or after a restart |
+//! | `drain` | selects and checks the endpoints to drain |
 //! | `sharing` | finds the other services that list a drained backend |
 //! | `marks` | takes endpoints out of use without an edit |
 //!
-//! A probe and a drain are each one query to all members, which the caller repeats. The cluster stores only marks.
+//! [`raftgate_controllers::drains`] runs the probes and drains. The cluster stores only marks.
 
 pub(crate) mod drain;
 pub(crate) mod marks;
@@ -15,13 +15,11 @@ pub(crate) mod ready;
 mod sharing;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use raftgate_model::{Kind, Name, NodeId, ResourceKey, Revision, State};
+use raftgate_controllers::drains::{Member, Versions};
+use raftgate_model::{Kind, Name, NodeId, ResourceKey, State};
 use raftgate_table::{Service, Snapshot};
 use raftgate_upstream::census::Place;
-use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use crate::Shared;
 use crate::protocol::call::Call;
@@ -30,42 +28,19 @@ use crate::write::scoped::check_replaced;
 
 /// The number of endpoints that one call can probe or drain.
 const ENDPOINTS_MAX: usize = 1000;
-/// The time for which a member waits until it serves the state of a query.
-const CATCH_UP_TIME: Duration = Duration::from_millis(500);
-/// The pause between two rounds of a call that waits.
-const ROUND_PAUSE: Duration = Duration::from_millis(200);
 
-/// The versions that a member must serve before it reports.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Versions {
-    revision: Revision,
-    endpoints: u64,
-    status: u64,
+/// Returns the live table, once every new request gets at least the versions of `state`.
+async fn current_table(shared: &Shared, state: &State) -> Result<Arc<Snapshot>, Problem> {
+    let table = Versions::of(state).table(&member(shared)).await;
+    table.map_err(|_| Problem::unavailable("this node does not serve the latest changes yet"))
 }
 
-impl Versions {
-    fn of(state: &State) -> Versions {
-        Versions {
-            revision: state.revision(),
-            endpoints: state.endpoints().version(),
-            status: state.status().version(),
-        }
-    }
-
-    /// Returns the live table, once every new request gets at least these versions.
-    async fn table(self, shared: &Shared) -> Result<Arc<Snapshot>, String> {
-        let mut served = shared.served();
-        let caught_up = served.wait_for(|served| {
-            served.revision >= self.revision
-                && served.endpoints_version >= self.endpoints
-                && served.status_version >= self.status
-        });
-        let is_served = timeout(CATCH_UP_TIME, caught_up)
-            .await
-            .is_ok_and(|served| served.is_ok());
-        is_served
-            .then(|| shared.admin.live.load())
-            .ok_or_else(|| "it does not serve the latest changes".to_owned())
+/// Returns the parts of this node that probe and drain.
+pub(crate) fn member(shared: &Shared) -> Member<'_> {
+    Member {
+        live: &shared.admin.live,
+        served: shared.served(),
+        endpoints: &shared.admin.endpoints,
     }
 }
 
@@ -95,13 +70,6 @@ fn check_any_node(shared: &Shared, skipped: &[NodeId]) -> Result<(), Problem> {
         ));
     }
     Ok(())
-}
-
-fn place(service: &Name, address: &str) -> Place {
-    Place {
-        service: service.to_string(),
-        address: address.to_owned(),
-    }
 }
 
 fn check_count(places: &[Place]) -> Result<(), Problem> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftgate_api as api;
+use raftgate_controllers::drains::drain;
 use raftgate_model::drain::Mark;
 use raftgate_model::spec::{Endpoint, Fallback, Instance, InstanceStatus};
 use raftgate_model::{Kind, Name, Revision, State as Resources};
@@ -14,7 +15,7 @@ use raftgate_upstream::{EndpointStatus, Exclusion};
 use serde_json::Value;
 
 use crate::Shared;
-use crate::drains::{drain, marks};
+use crate::drains::marks;
 use crate::protocol::call::Admitted;
 use crate::protocol::consistency::only_local;
 use crate::protocol::problem::Problem;

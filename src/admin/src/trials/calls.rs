@@ -4,12 +4,13 @@ use std::cmp::Reverse;
 
 use futures_util::future::join_all;
 use raftgate_api as api;
+use raftgate_controllers::trials::{Decision, conclude};
 use raftgate_model::trial::{
     Cause, Counts, Ended, Judged, Point, Progress, Record, Running, TrialId, Verdict,
 };
 use raftgate_model::{State, Stored as _};
 
-use super::conclusion::{Decision, check_scope, conclude};
+use super::promotion::{check_scope, describe};
 use crate::Shared;
 use crate::access::Principal;
 use crate::protocol::call::{Admitted, Call};
@@ -17,7 +18,6 @@ use crate::protocol::consistency::{current_state, state_for};
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, ok_at, time};
 use crate::protocol::target::Segments;
-use crate::queries;
 
 /// The number of requests below which a promotion warns.
 const FEW_REQUESTS: u64 = 1_000;
@@ -39,7 +39,7 @@ impl Known {
     pub(super) async fn shown(&self, shared: &Shared) -> api::Trial {
         match self {
             Known::Running(Running { record, .. }) => {
-                of_running(record, progress(shared, record.id).await.as_ref())
+                of_running(record, shared.trials.progress(record.id).await.as_ref())
             }
             Known::Ended(ended) => of_ended(ended),
         }
@@ -67,16 +67,6 @@ fn find_visible(state: &State, id: &str, client: &Principal) -> Result<Known, Pr
             "there is no trial {id:?}; see `raftgate trial list`"
         ))
     })
-}
-
-/// Fetches the figures of a running trial from the leader.
-async fn progress(shared: &Shared, id: TrialId) -> Option<Progress> {
-    let status = shared.admin.cluster.status();
-    let query = queries::TrialProgress(id);
-    shared
-        .members
-        .one(status.node_id, status.leader?, query)
-        .await?
 }
 
 pub(super) fn of_running(record: &Record, progress: Option<&Progress>) -> api::Trial {
@@ -236,11 +226,11 @@ async fn end(shared: &Shared, call: &Call, id: &str, decision: Decision) -> Repl
                     .flatten();
                 check_scope(shared, scope, &state, &Vec::from_iter(operations.cloned()))?;
             }
-            let progress = progress(shared, running.record.id).await;
-            let ended = conclude(shared, &running, decision, progress, call.deadline).await;
+            let progress = shared.trials.progress(running.record.id).await;
+            let ended = conclude(&shared.trials, &running, decision, progress, call.deadline).await;
             // One of the steps may have succeeded.
-            ended.map_err(|problem| {
-                let detail = problem.detail();
+            ended.map_err(|error| {
+                let detail = describe(&error);
                 Problem::unknown_outcome(format!("{detail}; see `raftgate trial show {id}`"))
             })?
         }

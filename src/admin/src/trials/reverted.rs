@@ -1,10 +1,11 @@
 //! Aborts the trials that a write takes back, although it changes nothing.
 
 use raftgate_checks::{Finding, codes};
+use raftgate_controllers::trials::{Decision, conclude};
 use raftgate_model::trial::{Cause, Running, Verdict};
 use raftgate_model::{ResourceKey, State, Stored as _};
 
-use super::conclusion::{Decision, conclude};
+use super::promotion::describe;
 use crate::Shared;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
@@ -46,14 +47,14 @@ pub(crate) async fn abort(
                 ))
             };
             let ended = conclude(
-                shared,
+                &shared.trials,
                 &running,
                 Decision::Abort(verdict),
                 None,
                 call.deadline,
             )
             .await
-            .map_err(|problem| unknown(problem.detail()))?;
+            .map_err(|error| unknown(&describe(&error)))?;
             if ended.revision.is_some() {
                 return Err(unknown("it has just been promoted"));
             }

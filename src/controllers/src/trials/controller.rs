@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
-use raftgate_model::trial::{Cause, Progress, Running, TrialId, Verdict};
+use parking_lot::Mutex;
+use raftgate_model::trial::{Cause, Running, TrialId, Verdict};
 use raftgate_model::{NodeId, State, Stored as _, UploadId};
 use raftgate_raft::controller::{self, Controller, Leadership};
 use raftgate_table::trial::GRANT_TIME;
@@ -16,8 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::conclusion::{Decision, conclude, conflict, discard};
 use super::member::Report;
 use super::run::Run;
-use crate::Shared;
-use crate::queries;
+use super::{Trial, Trials};
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval until the first node is ready.
@@ -31,23 +30,9 @@ const CLIENT_TIME: Duration = Duration::from_secs(4);
 /// The time after which an upload whose status document has not arrived is discarded.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 
-/// The figures of the trials that this node runs.
-#[derive(Debug, Default)]
-pub(crate) struct Figures(Mutex<HashMap<TrialId, Progress>>);
-
-impl Figures {
-    fn all(&self) -> MutexGuard<'_, HashMap<TrialId, Progress>> {
-        self.0.lock()
-    }
-
-    pub(crate) fn of(&self, id: TrialId) -> Option<Progress> {
-        self.all().get(&id).cloned()
-    }
-}
-
 /// Returns the term if this node leads.
-fn own_term(shared: &Shared) -> Option<u64> {
-    let status = shared.admin.cluster.status();
+fn own_term(trials: &Trials) -> Option<u64> {
+    let status = trials.members.cluster.status();
     (status.leader == Some(status.node_id)).then_some(status.term)
 }
 
@@ -57,29 +42,29 @@ fn running_ids(state: &State) -> impl Iterator<Item = TrialId> {
 }
 
 /// The controller that starts a task for each trial.
-struct Trials {
-    shared: Weak<Shared>,
+struct Runner {
+    trials: Weak<Trials>,
     /// The tasks, which end with their term, because a trial outlasts a short loss of the quorum.
     tasks: Mutex<HashMap<TrialId, AbortOnDropHandle<()>>>,
 }
 
 /// Runs the trials whenever this node leads.
-pub(crate) async fn run(shared: Weak<Shared>) {
-    let node = shared
+pub async fn run(trials: Weak<Trials>) {
+    let node = trials
         .upgrade()
-        .and_then(|shared| shared.admin.cluster.node().cloned());
-    let trials = Trials {
-        shared,
+        .and_then(|trials| trials.members.cluster.node().cloned());
+    let runner = Runner {
+        trials,
         tasks: Mutex::default(),
     };
     match node {
-        Some(node) => controller::run(node, &trials).await,
+        Some(node) => controller::run(node, &runner).await,
         // Another implementation of `Cluster` has only its status.
-        None => trials.lead(own_term).await,
+        None => runner.lead(own_term).await,
     }
 }
 
-impl Controller for Trials {
+impl Controller for Runner {
     const NAME: &'static str = "trials";
 
     async fn run(&self, leader: Leadership) {
@@ -87,19 +72,19 @@ impl Controller for Trials {
     }
 }
 
-impl Trials {
-    async fn lead(&self, term_of: impl Fn(&Shared) -> Option<u64>) {
+impl Runner {
+    async fn lead(&self, term_of: impl Fn(&Trials) -> Option<u64>) {
         let mut abandoned = HashMap::new();
-        while let Some(shared) = self.shared.upgrade() {
-            let mut published = shared.admin.live.published();
+        while let Some(trials) = self.trials.upgrade() {
+            let mut published = trials.live.published();
             published.mark_unchanged();
-            let state = shared.admin.cluster.state();
+            let state = trials.members.cluster.state();
             let is_idle = running_ids(&state).count() + state.trial_uploads().count() == 0;
-            if let Some(term) = term_of(&shared) {
-                self.follow_all(&shared, &state, term);
-                discard_abandoned(&shared, &state, &mut abandoned).await;
+            if let Some(term) = term_of(&trials) {
+                self.follow_all(&trials, &state, term);
+                discard_abandoned(&trials, &state, &mut abandoned).await;
             }
-            drop((shared, state));
+            drop((trials, state));
             sleep(START_INTERVAL).await;
             if is_idle {
                 let _ = tokio::time::timeout(IDLE_INTERVAL, published.changed()).await;
@@ -107,15 +92,15 @@ impl Trials {
         }
     }
 
-    fn follow_all(&self, shared: &Arc<Shared>, state: &State, term: u64) {
+    fn follow_all(&self, trials: &Arc<Trials>, state: &State, term: u64) {
         let mut tasks = self.tasks.lock();
         tasks.retain(|_, task| !task.is_finished());
-        shared.trials.all().retain(|id, _| tasks.contains_key(id));
+        trials.figures.lock().retain(|id, _| tasks.contains_key(id));
         for id in running_ids(state) {
             if !tasks.contains_key(&id)
                 && let Some(running) = Running::read(state.status(), &id.to_string())
             {
-                let task = tokio::spawn(follow(Arc::clone(shared), running, term));
+                let task = tokio::spawn(follow(Arc::clone(trials), running, term));
                 tasks.insert(id, AbortOnDropHandle::new(task));
             }
         }
@@ -123,7 +108,7 @@ impl Trials {
 }
 
 /// Discards the uploads whose node has failed between the two writes of a start.
-async fn discard_abandoned(shared: &Shared, state: &State, seen: &mut HashMap<UploadId, Instant>) {
+async fn discard_abandoned(trials: &Trials, state: &State, seen: &mut HashMap<UploadId, Instant>) {
     let uploads = state.trial_uploads();
     let abandoned = uploads.filter(|upload| running_ids(state).all(|id| id != upload.trial));
     let uploads = Vec::from_iter(abandoned.map(|upload| upload.id));
@@ -131,7 +116,7 @@ async fn discard_abandoned(shared: &Shared, state: &State, seen: &mut HashMap<Up
     for upload in uploads {
         if seen.entry(upload).or_insert_with(Instant::now).elapsed() >= ABANDONED_AFTER {
             // A failure is retried in the next pass.
-            let _ = discard(shared, upload, deadline(CONCLUSION_TIMEOUT)).await;
+            let _ = discard(trials, upload, deadline(CONCLUSION_TIMEOUT)).await;
         }
     }
 }
@@ -141,10 +126,10 @@ fn deadline(timeout: Duration) -> tokio::time::Instant {
 }
 
 /// Runs one trial until it has a verdict, or this node no longer leads in `term`.
-async fn follow(shared: Arc<Shared>, running: Running, term: u64) {
+async fn follow(trials: Arc<Trials>, running: Running, term: u64) {
     let id = running.record.id;
     let decision = match running.term == term {
-        true => decide(&shared, &running, term).await,
+        true => decide(&trials, &running, term).await,
         // The trial may have crashed the previous leader.
         false => Some(Decision::Abort(Verdict::new(
             Cause::Leader,
@@ -152,12 +137,12 @@ async fn follow(shared: Arc<Shared>, running: Running, term: u64) {
         ))),
     };
     let Some(decision) = decision else { return };
-    while is_in_term(&shared, term) {
-        let (progress, deadline) = (shared.trials.of(id), deadline(CONCLUSION_TIMEOUT));
-        match conclude(&shared, &running, decision.clone(), progress, deadline).await {
+    while is_in_term(&trials, term) {
+        let (progress, deadline) = (trials.own_progress(id), deadline(CONCLUSION_TIMEOUT));
+        match conclude(&trials, &running, decision.clone(), progress, deadline).await {
             Ok(_) => return,
-            Err(problem) => {
-                tracing::warn!(trial = %id, error = problem.detail(), "cannot end the trial yet")
+            Err(error) => {
+                tracing::warn!(trial = %id, %error, "cannot end the trial yet")
             }
         }
         sleep(ROUND_INTERVAL).await;
@@ -165,13 +150,13 @@ async fn follow(shared: Arc<Shared>, running: Running, term: u64) {
 }
 
 /// Returns true until the term ends. The leader of a term may lack a quorum for a moment.
-fn is_in_term(shared: &Shared, term: u64) -> bool {
-    shared.admin.cluster.status().term == term
+fn is_in_term(trials: &Trials, term: u64) -> bool {
+    trials.members.cluster.status().term == term
 }
 
 /// Grants and judges in rounds. Returns `None` if the term ends, or a client has stored the verdict.
-async fn decide(shared: &Shared, running: &Running, term: u64) -> Option<Decision> {
-    let (cluster, record) = (&shared.admin.cluster, &running.record);
+async fn decide(trials: &Trials, running: &Running, term: u64) -> Option<Decision> {
+    let (cluster, record) = (&trials.members.cluster, &running.record);
     let own_id = cluster.status().node_id;
     let mut run = Run::new(record.id, record.settings.clone(), own_id, Instant::now());
     if cluster.status().members.len() > 1 {
@@ -183,11 +168,11 @@ async fn decide(shared: &Shared, running: &Running, term: u64) -> Option<Decisio
     let mut decision = None;
     let mut gone_since = None;
     let mut confirmed_at = Instant::now();
-    while is_in_term(shared, term) {
+    while is_in_term(trials, term) {
         let began = Instant::now();
         // The read confirms the quorum, without which no grant may be renewed.
         if let Ok(state) = cluster.read(deadline(READ_TIMEOUT)).await
-            && own_term(shared) == Some(term)
+            && own_term(trials) == Some(term)
         {
             running_ids(&state).find(|id| *id == record.id)?;
             // The members have stopped, so the figures would not cover the trial's time.
@@ -203,15 +188,15 @@ async fn decide(shared: &Shared, running: &Running, term: u64) -> Option<Decisio
             } else if let Some(decision) = conflict(&state, running).or(decision) {
                 return Some(decision);
             } else {
-                let reports = query_all(shared, &run).await;
+                let reports = query_all(trials, &run).await;
                 let scope = record.team.as_ref().map(|it| state.access().scope_of(it));
                 let may_name =
                     |route: &str| scope.is_none_or(|it| it.is_some_and(|it| it.owns(route)));
                 let now = Instant::now();
                 decision = run.advance(reports, may_name, now);
-                shared
-                    .trials
-                    .all()
+                trials
+                    .figures
+                    .lock()
                     .insert(record.id, run.progress(&routes, now));
                 // A node also fails if it is the first to see a conflict, so the state is read again.
                 if decision.is_some() {
@@ -231,16 +216,16 @@ async fn decide(shared: &Shared, running: &Running, term: u64) -> Option<Decisio
 }
 
 /// Sends each member its order, and returns the reports that arrive.
-async fn query_all(shared: &Shared, run: &Run) -> Vec<(NodeId, Report)> {
-    let status = shared.admin.cluster.status();
+async fn query_all(trials: &Trials, run: &Run) -> Vec<(NodeId, Report)> {
+    let status = trials.members.cluster.status();
     // An unreachable member that takes no part must not delay the others' grants.
     let reachable = status.members.iter().filter(|member| member.reachable);
     let nodes = reachable.map(|member| member.id).chain(run.nodes());
     let now = Instant::now();
     let query = async |node| {
-        let report = shared
+        let report = trials
             .members
-            .one(status.node_id, node, queries::Trial(run.order(node, now)));
+            .one(status.node_id, node, Trial(run.order(node, now)));
         Some((node, report.await?))
     };
     let queries = Vec::from_iter(BTreeSet::from_iter(nodes).into_iter().map(query));

@@ -2,33 +2,46 @@
 
 use std::time::{Duration, Instant};
 
+use raftgate_base::clock::now;
 use raftgate_model::trial::Tally;
 use raftgate_model::trial::TrialId;
-use raftgate_table::Snapshot;
-use raftgate_upstream::Exclusion;
+use raftgate_observe::Metrics;
+use raftgate_table::policy::IssuerKeys;
+use raftgate_table::{Live, Snapshot};
+use raftgate_upstream::{EndpointRegistry, Exclusion};
 use serde::{Deserialize, Serialize};
-
-use crate::Shared;
-use crate::cluster::Phase;
-use crate::protocol::render::now;
 
 /// The time for which a trial waits for a new issuer. After that, its requests show the failure.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The parts of this node that take part in a trial.
+pub struct Member<'a> {
+    /// The table that the node serves.
+    pub live: &'a Live,
+    /// The metrics, which count the node's recent requests.
+    pub metrics: &'a Metrics,
+    /// The node's view of endpoint health.
+    pub endpoints: &'a EndpointRegistry,
+    /// The keys that the node has fetched from token issuers.
+    pub issuer_keys: &'a IssuerKeys,
+    /// Whether the node has started, and is neither stopping nor restarting.
+    pub is_serving: bool,
+}
+
 /// The leader's query about one trial.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Order {
-    pub(crate) trial: TrialId,
-    pub(crate) slow_after: Duration,
+pub struct Order {
+    pub(super) trial: TrialId,
+    pub(super) slow_after: Duration,
     /// The process that is to compile the trial. A restarted node therefore does not crash twice.
-    pub(crate) process: Option<u64>,
+    pub(super) process: Option<u64>,
     /// The percentage for each group, and the time in the member's previous report.
-    pub(crate) grant: Option<(u8, u64)>,
+    pub(super) grant: Option<(u8, u64)>,
 }
 
 /// A member's response to an [`Order`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Report {
+pub struct Report {
     pub(super) process: u64,
     pub(super) state: MemberState,
 }
@@ -48,18 +61,16 @@ pub(super) enum MemberState {
 
 impl Order {
     /// Follows the order on this node.
-    pub(crate) fn follow(&self, shared: &Shared) -> Report {
-        let live = &shared.admin.live;
+    pub fn follow(&self, member: &Member<'_>) -> Report {
+        let live = member.live;
         let process = live.trials().process;
-        let is_serving = *shared.admin.phase.borrow() == Phase::Serving
-            && live.held().is_none()
-            && !shared.options.running.is_closed();
+        let is_serving = member.is_serving && live.held().is_none();
         let is_ordered = self.process == Some(process);
         let state = match (is_ordered, is_serving, live.has_publisher_failed()) {
             (true, _, true) => MemberState::Failed("its publisher has panicked".to_owned()),
-            (true, true, false) => self.take_part(shared),
+            (true, true, false) => self.take_part(member),
             (false, true, false) => {
-                let recent = shared.admin.metrics.traffic_at(now()).recent();
+                let recent = member.metrics.traffic_at(now()).recent();
                 MemberState::Available(recent.all.requests())
             }
             (true, false, false) => {
@@ -75,26 +86,26 @@ impl Order {
     }
 
     /// Returns true if the trial adds an issuer whose keys have not arrived yet.
-    fn lacks_keys(&self, shared: &Shared) -> bool {
-        let current = shared.admin.live.load();
+    fn lacks_keys(&self, member: &Member<'_>) -> bool {
+        let current = member.live.load();
         let tables = current
             .with_trials()
             .filter(|table| table.trial() == Some(self.trial));
         tables.flat_map(Snapshot::token_issuers).any(|source| {
             source.url().is_some()
-                && shared.admin.issuer_keys.get(source).is_none()
+                && member.issuer_keys.get(source).is_none()
                 && current.token_issuers().all(|known| known != source)
         })
     }
 
     /// Describes a new endpoint that this node no longer uses. The service's other endpoints hide that from the counts.
-    fn hidden_failure(&self, shared: &Shared) -> Option<String> {
-        let current = shared.admin.live.load();
+    fn hidden_failure(&self, member: &Member<'_>) -> Option<String> {
+        let current = member.live.load();
         let tried = current
             .trial_tables()
             .iter()
             .find(|tried| tried.trial.id == self.trial)?;
-        let registry = &shared.admin.endpoints;
+        let registry = member.endpoints;
         let excluded = registry.excluded(&tried.table);
         tried.services().find_map(|service| {
             let name = &service.id.name;
@@ -116,17 +127,17 @@ impl Order {
         })
     }
 
-    fn take_part(&self, shared: &Shared) -> MemberState {
+    fn take_part(&self, member: &Member<'_>) -> MemberState {
         let now = Instant::now();
-        let trials = shared.admin.live.trials();
+        let trials = member.live.trials();
         let trial = trials.request(self.trial, self.slow_after, now);
         match trial.report() {
             Err(reason) => MemberState::Failed(reason),
             Ok(None) => MemberState::Compiling,
-            Ok(_) if now < trial.ordered_at + KEYS_TIMEOUT && self.lacks_keys(shared) => {
+            Ok(_) if now < trial.ordered_at + KEYS_TIMEOUT && self.lacks_keys(member) => {
                 MemberState::Compiling
             }
-            Ok(_) if let Some(reason) = self.hidden_failure(shared) => MemberState::Failed(reason),
+            Ok(_) if let Some(reason) = self.hidden_failure(member) => MemberState::Failed(reason),
             Ok(Some((time, tally))) => {
                 if let Some((share, reported)) = self.grant {
                     trial.grant(share, reported, now);

@@ -1,0 +1,188 @@
+//! Finds out whether any node can still send something to endpoints, and has the nodes end their streams.
+
+use std::time::Duration;
+
+use raftgate_api::{self as api, DrainState, MissingNode};
+use raftgate_base::clock::now;
+use raftgate_model::drain::Silenced;
+use raftgate_model::{NodeId, State, Stored as _};
+use raftgate_raft::Cluster;
+use raftgate_upstream::census::{Closing, EndpointUse, Place, Question, UseReport};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::{CATCH_UP_TIME, Drain, Member, ROUND_PAUSE, Versions};
+use crate::members::{Members, Reports};
+
+/// The time after which a node has stored that a change is committed, so that it also serves it after a crash.
+const STORING_TIME: Duration = Duration::from_millis(100);
+/// The time that must be left for another round.
+const ROUND_TIME: Duration = Duration::from_millis(700);
+
+/// Repeats `round` until nothing is open, an endpoint is still in use, or no time is left. Returns
+/// the last result, and the error if a round has failed.
+pub async fn repeat<E, F>(deadline: Instant, round: impl Fn() -> F) -> (api::Drain, Option<E>)
+where
+    F: Future<Output = Result<api::Drain, E>>,
+{
+    let mut last = api::Drain::default();
+    loop {
+        match round().await {
+            Ok(drain) => last = drain,
+            Err(error) => return (last, Some(error)),
+        }
+        let is_final = matches!(last.state, DrainState::Drained | DrainState::InUse);
+        if is_final || Instant::now() + ROUND_PAUSE + ROUND_TIME >= deadline {
+            return (last, None);
+        }
+        sleep(ROUND_PAUSE).await;
+    }
+}
+
+/// Queries all members once. The `skipped` ones need not respond. `may_name` tells whether an example
+/// may name a route.
+pub async fn round(
+    members: &Members,
+    order: Order,
+    skipped: &[NodeId],
+    may_name: impl Fn(&str) -> bool,
+) -> api::Drain {
+    let query = Drain(order);
+    let mut reports = members.slow(&query, &[], CATCH_UP_TIME).await;
+    let silenced = silenced(&*members.cluster, &reports);
+    reports.missing.extend(silenced);
+    // A node that responds counts in any case, because the user may have mistaken its ID.
+    reports.missing.retain(|node| !skipped.contains(&node.id));
+    summary(&query.0.places, reports, may_name)
+}
+
+/// Returns the ephemeral nodes that were removed for their silence, unless they have joined again.
+fn silenced(cluster: &dyn Cluster, reports: &Reports<UseReport>) -> Vec<MissingNode> {
+    let members = cluster.status().members;
+    let was_queried = |id: NodeId| {
+        reports.received.iter().any(|(own, _)| *own == id)
+            || reports.missing.iter().any(|node| node.id == id)
+    };
+    let state: State = cluster.state();
+    let gone = Silenced::all(state.status()).filter(|(_, node)| {
+        node.is_recent(now())
+            && !members
+                .iter()
+                .any(|member| member.peer_address == node.address && was_queried(member.id))
+    });
+    gone.filter_map(|(id, node)| {
+        let reason = format!(
+            "it was removed for its silence, and may still proxy at {}",
+            node.address
+        );
+        Some(MissingNode {
+            id: id.parse().ok()?,
+            reason,
+        })
+    })
+    .collect()
+}
+
+/// Adds up the members' reports.
+fn summary(
+    places: &[Place],
+    reports: Reports<UseReport>,
+    may_name: impl Fn(&str) -> bool,
+) -> api::Drain {
+    let nodes = reports.received.len();
+    let mut sum = UseReport::default();
+    reports
+        .received
+        .into_iter()
+        .for_each(|(_, report)| sum.add(report));
+    let mut sums = sum.sums();
+    let describe = |place: &Place| {
+        let usage = sums.remove(place).unwrap_or_default();
+        let open = open(&usage);
+        let state = if usage.is_in_use {
+            DrainState::InUse
+        } else if !reports.missing.is_empty() {
+            DrainState::Unknown
+        } else if open == api::Open::default() {
+            DrainState::Drained
+        } else {
+            DrainState::Draining
+        };
+        api::EndpointDrain {
+            service: place.service.clone(),
+            address: place.address.clone(),
+            state,
+            open,
+            waiting: usage.waiting,
+            examples: usage
+                .examples
+                .into_iter()
+                .map(|example| example.describe(&may_name))
+                .collect(),
+            shared_with: Vec::new(),
+            holds_for: usage.marked_for.map(|time| time.as_secs_f64()),
+        }
+    };
+    let endpoints = Vec::from_iter(places.iter().map(describe));
+    api::Drain {
+        state: endpoints
+            .iter()
+            .map(|endpoint| endpoint.state)
+            .max()
+            .unwrap_or_default(),
+        endpoints,
+        nodes,
+        missing: reports.missing,
+    }
+}
+
+/// Returns the numbers of `usage`.
+pub fn open(usage: &EndpointUse) -> api::Open {
+    let EndpointUse {
+        requests,
+        websockets,
+        streams,
+        connections,
+        pending,
+        ..
+    } = *usage;
+    api::Open {
+        requests,
+        websockets,
+        streams,
+        connections,
+        pending,
+    }
+}
+
+/// One round of a drain, for a member.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Order {
+    at_least: Versions,
+    places: Vec<Place>,
+    closing: Closing,
+}
+
+impl Order {
+    /// Creates an order that each member follows once it serves `state`.
+    pub fn new(state: &State, places: Vec<Place>, closing: Closing) -> Order {
+        Order {
+            at_least: Versions::of(state),
+            places,
+            closing,
+        }
+    }
+
+    /// Ends the streams whose time has come, and reports the rest.
+    pub async fn follow(self, member: &Member<'_>) -> Result<UseReport, String> {
+        self.at_least.table(member).await?;
+        let stored_at = Instant::now() + STORING_TIME;
+        let report = member
+            .endpoints
+            .census(Question::Drain(self.places, self.closing))
+            .await;
+        let report = report.ok_or("the old process of its restart does not report")?;
+        tokio::time::sleep_until(stored_at).await;
+        Ok(report)
+    }
+}

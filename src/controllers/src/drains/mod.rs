@@ -1,0 +1,88 @@
+//! Probes and drains endpoints, so that a backend is replaced without losing a request.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | [`probe`] | probes endpoints from every node |
+//! | [`drain`] | finds out whether any node can still send something to endpoints, and ends their streams |
+//!
+//! A probe and a drain are each one query to all members, which the calling node repeats. They store
+//! nothing. The admin API decides which endpoints a client may name.
+
+pub mod drain;
+pub mod probe;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftgate_model::{Name, Published, Revision, State};
+use raftgate_table::{Live, Snapshot};
+use raftgate_upstream::EndpointRegistry;
+use raftgate_upstream::census::{Place, UseReport};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// The time for which a member waits until it serves the state of a query.
+const CATCH_UP_TIME: Duration = Duration::from_millis(500);
+/// The pause between two rounds of a call that waits.
+const ROUND_PAUSE: Duration = Duration::from_millis(200);
+
+crate::queries! {
+    /// Has the member drain endpoints, and requests what it still has open there.
+    pub Drain(drain::Order) -> UseReport;
+    /// Has the member probe endpoints, and requests the result for each.
+    pub Probe(probe::Order) -> Vec<Result<(), String>>;
+}
+
+/// The parts of this node that probe and drain.
+pub struct Member<'a> {
+    /// The table that this process serves.
+    pub live: &'a Live,
+    /// The table that every new request gets. During a restart, this includes those to the old process.
+    pub served: watch::Receiver<Published>,
+    /// The node's endpoints, with their connections.
+    pub endpoints: &'a EndpointRegistry,
+}
+
+/// The versions that a member must serve before it reports.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Versions {
+    revision: Revision,
+    endpoints: u64,
+    status: u64,
+}
+
+impl Versions {
+    /// Returns the versions of `state`.
+    pub fn of(state: &State) -> Versions {
+        Versions {
+            revision: state.revision(),
+            endpoints: state.endpoints().version(),
+            status: state.status().version(),
+        }
+    }
+
+    /// Returns the live table, once every new request gets at least these versions.
+    pub async fn table(self, member: &Member<'_>) -> Result<Arc<Snapshot>, String> {
+        let mut served = member.served.clone();
+        let caught_up = served.wait_for(|served| {
+            served.revision >= self.revision
+                && served.endpoints_version >= self.endpoints
+                && served.status_version >= self.status
+        });
+        let is_served = timeout(CATCH_UP_TIME, caught_up)
+            .await
+            .is_ok_and(|served| served.is_ok());
+        is_served
+            .then(|| member.live.load())
+            .ok_or_else(|| "it does not serve the latest changes".to_owned())
+    }
+}
+
+/// Returns the place of a service's endpoint.
+pub fn place(service: &Name, address: &str) -> Place {
+    Place {
+        service: service.to_string(),
+        address: address.to_owned(),
+    }
+}
