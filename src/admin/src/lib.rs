@@ -14,6 +14,7 @@
 //! | `access` | authentication, roles and scopes, the audit log |
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
 //! | `queries`, `responder` | the queries to the members, and this node's reports for them |
+//! | `background` | the state and the checks that the server runs as tasks |
 //! | `upkeep` | invitations, the goal of voters, and rotations |
 //! | `drains` | probes of new endpoints, drains of old ones, and marks |
 //! | `handlers` | one module per group of calls |
@@ -30,7 +31,7 @@
 //! node is the leader.
 
 mod access;
-
+mod background;
 mod calls;
 mod cluster;
 mod console;
@@ -59,12 +60,10 @@ use axum::middleware::from_fn_with_state;
 use axum::routing::post;
 use raftgate_api::openapi::Right;
 use raftgate_base::limits::Limits;
-use raftgate_base::task::{Running, Task};
-use raftgate_controllers::backups::{self, Backups};
+use raftgate_controllers::backups::Backups;
 use raftgate_controllers::judge::Judge;
 use raftgate_controllers::members::Members;
 use raftgate_controllers::trials::Trials;
-use raftgate_controllers::zones;
 use raftgate_model::Kind;
 use raftgate_observe::{Machine, Metrics};
 use raftgate_table::Live;
@@ -77,6 +76,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::access::callers::Callers;
 pub use self::access::oidc::OidcError;
+pub use self::background::Background;
 pub use self::calls::descriptions;
 pub use self::cluster::Listener;
 pub use self::cluster::Phase;
@@ -88,7 +88,7 @@ pub use write::offline::{check_resources, lint_resources};
 use self::access::audit::Audit;
 use self::access::budget::Budget;
 use self::access::identities::Overlaps;
-use self::handlers::overview::losses::{self, Losses};
+use self::handlers::overview::losses::Losses;
 use self::handlers::overview::status::CountCache;
 use self::protocol::backlog::Backlog;
 use self::protocol::problem::Problem;
@@ -224,65 +224,22 @@ pub struct ServingOptions {
     pub data_dir: Option<std::path::PathBuf>,
 }
 
-/// Builds the router of the admin API. The current runtime, if there is one, also runs its background
-/// work and handles the queries of other members.
-pub fn router(admin: AdminState, options: ServingOptions) -> Router {
-    let (router, tasks) = router_with_tasks(admin, options);
-    // Only a task with its own thread can fail to start.
-    let started = tasks.into_iter().flat_map(|task| task.start(|| {}));
-    started.for_each(Running::detach);
-    router
-}
-
-/// Works like [`router`], but returns the background work for the caller to start.
-pub fn router_with_tasks(admin: AdminState, options: ServingOptions) -> (Router, Vec<Task>) {
+/// Builds the router of the admin API, and returns it with the subjects of its background work.
+/// `runtime` handles the queries of other members.
+pub fn router(admin: AdminState, options: ServingOptions, runtime: Handle) -> (Router, Background) {
     let has_console = options.has_console;
     let shared = share(admin, options);
-    let tasks = Handle::try_current().map(|runtime| {
-        let responder = Responder {
-            shared: Arc::downgrade(&shared),
-            runtime,
-        };
-        shared.admin.cluster.serve_inspections(Box::new(responder));
-        tasks(&shared)
-    });
-    (routes(shared, has_console), tasks.unwrap_or_default())
-}
-
-/// Returns the background work, which also ends once the router is dropped.
-///
-/// This list is separate from that in `server`, because these tasks need the API's private state.
-fn tasks(shared: &Arc<Shared>) -> Vec<Task> {
-    let weak = || Arc::downgrade(shared);
-    let AdminState {
-        cluster,
-        live,
-        metrics,
-        ..
-    } = &shared.admin;
-    handlers::metrics::sample_pushes(shared);
-    let verdicts = raftgate_controllers::judge::run(Arc::downgrade(&shared.judge), metrics.clone());
-    let mut tasks = vec![
-        Task::on_admin("verdicts", verdicts),
-        Task::on_admin(
-            "trials",
-            raftgate_controllers::trials::run(Arc::downgrade(&shared.trials)),
-        ),
-        Task::on_admin("guards", impact::guards::run(weak())),
-        Task::on_admin("key-check", handlers::overview::keys::check_start(weak())),
-        Task::on_admin("losses", losses::run(weak())),
-    ];
+    let cluster = &shared.admin.cluster;
+    cluster.serve_inspections(Box::new(Responder {
+        shared: Arc::downgrade(&shared),
+        runtime,
+    }));
     if let Some(node) = cluster.node().filter(|node| !node.is_ephemeral()) {
-        node.set_host(Box::new(upkeep::Process(weak())));
-        let members = Arc::downgrade(&shared.members);
-        let schedule = Arc::downgrade(&shared.backups);
-        tasks.extend([
-            Task::on_admin("zones", zones::run(node.clone(), Arc::clone(live), members)),
-            Task::on_admin("backups", backups::run(schedule, node.clone())),
-            Task::on_admin("exports", upkeep::record_files(weak(), node.clone())),
-        ]);
+        node.set_host(Box::new(upkeep::Process(Arc::downgrade(&shared))));
     }
-    tasks
+    handlers::metrics::sample_pushes(&shared);
+    let background = Background::of(&shared);
+    (routes(shared, has_console), background)
 }
 
 fn share(admin: AdminState, mut options: ServingOptions) -> Arc<Shared> {

@@ -10,8 +10,9 @@ use std::future::pending;
 use std::io;
 use std::os::fd::AsFd as _;
 
-use raftgate_admin::{self as admin, AdminState, BLOCKING_THREADS_MAX, Secured, ServingOptions};
-use raftgate_base::task::Task;
+use raftgate_admin::{
+    self as admin, AdminState, BLOCKING_THREADS_MAX, Background, Secured, ServingOptions,
+};
 use raftgate_observe::Metrics;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -48,6 +49,7 @@ pub(super) struct AdminThreads {
     /// async code.
     runtime: Option<Runtime>,
     pub(super) handle: Handle,
+    pub(super) background: Background,
     serving: JoinHandle<io::Result<()>>,
     opened: CancellationToken,
     /// The calls in flight.
@@ -56,13 +58,13 @@ pub(super) struct AdminThreads {
 }
 
 impl AdminThreads {
-    /// Starts the admin API, which accepts connections after [`AdminThreads::open`], and returns its tasks.
+    /// Starts the admin API, which accepts connections after [`AdminThreads::open`].
     pub(super) fn start(
         listener: TcpListener,
         secured: Option<Secured>,
         state: AdminState,
         options: ServingOptions,
-    ) -> io::Result<(AdminThreads, Vec<Task>)> {
+    ) -> io::Result<AdminThreads> {
         let mut builder = Builder::new_multi_thread();
         builder
             .worker_threads(ADMIN_THREADS)
@@ -77,9 +79,9 @@ impl AdminThreads {
         let opened = CancellationToken::new();
         let opening = opened.clone().cancelled_owned();
         let dismissed = state.metrics.admin_connections_dismissed.clone();
-        let (router, tasks) = {
+        let (router, background) = {
             let _entered = runtime.enter();
-            admin::router_with_tasks(state, options)
+            admin::router(state, options, runtime.handle().clone())
         };
         let serving = runtime.spawn(async move {
             // Register the listener with this runtime, so that new connections wake these threads.
@@ -96,15 +98,15 @@ impl AdminThreads {
             }
             Ok(())
         });
-        let threads = AdminThreads {
+        Ok(AdminThreads {
+            background,
             handle: runtime.handle().clone(),
             runtime: Some(runtime),
             serving,
             opened,
             running,
             stopping,
-        };
-        Ok((threads, tasks))
+        })
     }
 
     pub(super) fn open(&self) {

@@ -75,12 +75,10 @@ impl Server {
         let joined = prepared
             .start_raft(bound.peer, advertised, predecessor, launch.held)
             .await?;
-        let (mut server, admin_tasks) =
-            prepared.into_server(joined, bound.admin, launch.process)?;
+        let mut server = prepared.into_server(joined, bound.admin, launch.process)?;
         server.listeners = bound.listeners;
         server.sites = bound.sites;
-        let mut tasks = server.list_tasks();
-        tasks.extend(admin_tasks);
+        let tasks = server.list_tasks();
         Ok(Some((server, tasks)))
     }
 }
@@ -329,22 +327,22 @@ impl Prepared {
         }
     }
 
-    /// Starts the admin API, and returns the node with that API's tasks.
+    /// Starts the admin API, and returns the node.
     fn into_server(
         self,
         joined: Joined,
         socket: TcpListener,
         process: Option<Process>,
-    ) -> Result<(Server, Vec<Task>), ServerError> {
+    ) -> Result<Server, ServerError> {
         let admin_listeners =
             watch::Sender::new(self.config.listeners.iter().map(explain).collect());
         let phase = watch::Sender::new(Phase::Starting);
         let shared = self.share(&joined, admin_listeners.subscribe(), phase.subscribe());
         let options = self.serving_options(&joined);
         let started = AdminThreads::start(socket, self.secured(), shared.clone(), options);
-        let (admin, tasks) = started.map_err(system("the admin API's threads"))?;
+        let admin = started.map_err(system("the admin API's threads"))?;
         let alone = CancellationToken::new();
-        let server = Server {
+        Ok(Server {
             config: self.config,
             resources: self.resources,
             own_sockets: self.own_sockets,
@@ -374,8 +372,7 @@ impl Prepared {
             sites: Vec::new(),
             proxy: None,
             tasks: Tasks::new(),
-        };
-        Ok((server, tasks))
+        })
     }
 }
 

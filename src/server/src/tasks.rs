@@ -6,7 +6,9 @@ use futures_util::future::join_all;
 use raftgate_base::task::{End, Running, Task};
 use raftgate_controllers::jwks::Issuers;
 use raftgate_controllers::usage::Reporter;
-use raftgate_controllers::{acme, discovery, login_key, logouts, reseal, slow_start};
+use raftgate_controllers::{
+    acme, backups, discovery, judge, login_key, logouts, reseal, slow_start, trials, zones,
+};
 use raftgate_model::usage::Report;
 use raftgate_raft::controller::{self, SessionKey};
 use raftgate_table::policy::LogoutQueue;
@@ -46,7 +48,7 @@ impl Tasks {
 }
 
 impl Server {
-    /// Returns all tasks of this node, apart from those that the admin API returns itself.
+    /// Returns all tasks of this node.
     pub(super) fn list_tasks(&mut self) -> Vec<Task> {
         let mut tasks = self.list_writers();
         let node = || self.node.clone();
@@ -78,13 +80,24 @@ impl Server {
             states
                 .map(|states| Task::new("huge-pages", huge_pages::enable_for_large_table(states))),
         );
-        // An ephemeral node never leads.
+        let admin = &self.admin.background;
+        tasks.extend([
+            Task::on_admin("verdicts", judge::run(admin.judge.clone(), metrics())),
+            Task::on_admin("trials", trials::run(admin.trials.clone())),
+            Task::on_admin("guards", admin.check_guards()),
+            Task::on_admin("key-check", admin.check_keys()),
+            Task::on_admin("losses", admin.sample_losses()),
+        ]);
+        // An ephemeral node never leads, and writes no backups.
         if !self.node.is_ephemeral() {
             tasks.extend([
                 controller::task(node(), || SessionKey),
                 slow_start::task(node(), live()),
                 login_key::task(node(), live()),
                 reseal::task(node(), self.live.keyring()),
+                Task::on_admin("zones", zones::run(node(), live(), admin.members.clone())),
+                Task::on_admin("backups", backups::run(admin.backups.clone(), node())),
+                Task::on_admin("exports", admin.record_files(node())),
             ]);
             // ACME would remove the certificates that a held revision does not request.
             if self.live.held().is_none() {

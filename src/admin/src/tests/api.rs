@@ -13,6 +13,7 @@ use http::{HeaderMap, Request, response};
 use http_body_util::BodyExt as _;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
+use raftgate_controllers::{backups, judge, trials};
 use raftgate_identity::secrets::Keyring;
 use raftgate_model::path::EscapedSlashes;
 use raftgate_model::{
@@ -28,6 +29,7 @@ use raftgate_table::Live;
 use raftgate_testing::wait::Deadline;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -363,7 +365,17 @@ impl Api {
             has_console: true,
             ..ServingOptions::default()
         };
-        let router = router(state, options);
+        let real_node = state.cluster.node().cloned();
+        let (router, background) = router(state, options, Handle::current());
+        tokio::spawn(judge::run(background.judge.clone(), metrics.clone()));
+        tokio::spawn(trials::run(background.trials.clone()));
+        tokio::spawn(background.check_guards());
+        tokio::spawn(background.check_keys());
+        tokio::spawn(background.sample_losses());
+        if let Some(node) = real_node {
+            tokio::spawn(backups::run(background.backups.clone(), node.clone()));
+            tokio::spawn(background.record_files(node));
+        }
         let seen = Seen::default();
         let router = router.layer(from_fn_with_state(Arc::clone(&seen), conformance::check));
         Api {
