@@ -1,57 +1,16 @@
 //! This node's listeners, from its file and from resources.
 
-use std::ops::Deref;
 use std::sync::Arc;
 
-use raftgate_model::spec::ListenerRole;
+use raftgate_table::NodeListeners;
 use raftgate_table::witness::FileListener;
-use raftgate_table::{NodeListeners, OpenListener};
 
-use crate::{AdminState, cluster};
-
-/// An HTTP or HTTPS listener, with the routes that it serves.
-#[derive(Debug, Clone)]
-pub(crate) struct Listener {
-    settings: cluster::Listener,
-    pub(crate) open: OpenListener,
-}
-
-impl Deref for Listener {
-    type Target = cluster::Listener;
-
-    fn deref(&self) -> &cluster::Listener {
-        &self.settings
-    }
-}
-
-impl From<cluster::Listener> for Listener {
-    fn from(settings: cluster::Listener) -> Listener {
-        let open = OpenListener::new(
-            &settings.name,
-            settings.address,
-            settings.hostname.clone(),
-            ListenerRole::default(),
-        );
-        Listener { settings, open }
-    }
-}
+use crate::{AdminState, Listener};
 
 impl AdminState {
     /// Returns the current HTTP and HTTPS listeners.
     pub(crate) fn listeners(&self) -> Arc<[Listener]> {
-        let node = self.node_listeners();
-        let mut open = node.open.iter();
-        let all = self.listeners.borrow();
-        // Both lists have the same order.
-        let with_role =
-            |settings: &cluster::Listener| match open.find(|it| it.name() == settings.name) {
-                Some(open) => Listener {
-                    settings: settings.clone(),
-                    open: open.clone(),
-                },
-                None => settings.clone().into(),
-            };
-        all.iter().map(with_role).collect()
+        Arc::clone(&self.listeners.borrow())
     }
 
     /// Works like [`AdminState::listeners`], with only the settings that checks need.

@@ -104,7 +104,7 @@ pub(super) struct Group {
 }
 
 /// Describes a listener for the proxy and the admin API.
-fn described(listener: &ListenerConfig) -> OpenListener {
+pub(super) fn described(listener: &ListenerConfig) -> OpenListener {
     OpenListener::new(
         &listener.name,
         listener.address,

@@ -400,9 +400,7 @@ async fn reason_of(reasons: &mut watch::Receiver<Option<String>>) -> String {
 
 fn explain(listener: &ListenerConfig) -> admin::Listener {
     admin::Listener {
-        name: listener.name.clone(),
-        address: listener.address,
-        hostname: listener.hostname.clone(),
+        open: addresses::described(listener),
         tls: listener.tls.is_some(),
         redirect_to_https: listener.redirect_to_https,
         trusted_proxies: addresses::trusted_proxies(listener),

@@ -334,8 +334,9 @@ impl Prepared {
         socket: TcpListener,
         process: Option<Process>,
     ) -> Result<Server, ServerError> {
-        let admin_listeners =
-            watch::Sender::new(self.config.listeners.iter().map(explain).collect());
+        let listeners = self.config.listeners.iter();
+        let http = listeners.filter(|listener| listener.role.stream.is_none());
+        let admin_listeners = watch::Sender::new(http.map(explain).collect());
         let phase = watch::Sender::new(Phase::Starting);
         let shared = self.share(&joined, admin_listeners.subscribe(), phase.subscribe());
         let options = self.serving_options(&joined);

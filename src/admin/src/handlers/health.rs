@@ -28,11 +28,11 @@ use raftgate_upstream::{EndpointId, EndpointRegistry, ExclusionReport};
 use tokio::time::Instant;
 
 use super::registries;
+use crate::Listener;
 use crate::Shared;
 use crate::access::accounts::{Refresh, authenticate};
 use crate::access::local_users;
 use crate::cluster::Phase;
-use crate::listeners::Listener;
 use crate::protocol::render::json_at;
 
 /// The number of committed but unapplied entries above which a node is considered lagging.
@@ -258,6 +258,7 @@ fn report(shared: &Shared, reasons: Vec<String>, warnings: Vec<String>) -> Respo
 /// any certificate counts, because the hosts that clients will request are unknown.
 fn without_certificate(listeners: &[Listener], table: &Snapshot) -> impl Iterator<Item = String> {
     let lacks_certificate = |listener: &&Listener| match listener
+        .open
         .hostname
         .as_deref()
         .filter(|hostname| !hostname.starts_with('*'))
@@ -271,6 +272,7 @@ fn without_certificate(listeners: &[Listener], table: &Snapshot) -> impl Iterato
     };
     listeners.iter().filter(lacks_certificate).map(|listener| {
         let host = listener
+            .open
             .hostname
             .as_deref()
             .map(|hostname| format!(" for {hostname}"))
@@ -278,7 +280,7 @@ fn without_certificate(listeners: &[Listener], table: &Snapshot) -> impl Iterato
         format!(
             "listener {:?} uses TLS, but the table has no certificate{host}: every handshake is \
              refused",
-            listener.name
+            listener.open.name()
         )
     })
 }
@@ -387,14 +389,11 @@ fn control_reasons(status: &ClusterStatus, table: Option<Arc<str>>) -> Vec<Strin
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
-
     use bytes::Bytes;
     use serde_json::json;
 
     use super::*;
     use raftgate_identity::secrets::{Keyring, SecretLocation};
-    use raftgate_model::path::EscapedSlashes;
     use raftgate_model::{
         Command, CommandBody, Operation, ResourceKey, State as Resources, Timestamp, Transaction,
     };
@@ -464,16 +463,9 @@ mod tests {
 
     #[test]
     fn warns_about_a_listener_without_a_certificate() {
-        let listener = |name: &str, hostname: Option<&str>, tls| {
-            Listener::from(crate::Listener {
-                name: name.to_owned(),
-                address: SocketAddr::from(([127, 0, 0, 1], 443)),
-                hostname: hostname.map(str::to_owned),
-                tls,
-                redirect_to_https: None,
-                trusted_proxies: Vec::new(),
-                escaped_slashes: EscapedSlashes::Refuse,
-            })
+        let listener = |name: &str, hostname: Option<&str>, tls| Listener {
+            tls,
+            ..Listener::plain(name, 443, hostname)
         };
         let listeners = [
             listener("plain", None, false),
@@ -486,12 +478,12 @@ mod tests {
             let named = |listener: &&Listener| {
                 warnings
                     .iter()
-                    .any(|warning| warning.contains(&format!("{:?}", listener.name)))
+                    .any(|warning| warning.contains(&format!("{:?}", listener.open.name())))
             };
             listeners
                 .iter()
                 .filter(named)
-                .map(|listener| listener.name.as_str())
+                .map(|listener| listener.open.name())
                 .collect::<Vec<_>>()
         };
         assert_eq!(named(&Snapshot::empty()), ["all", "wild", "exact"]);

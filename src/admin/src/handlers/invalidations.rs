@@ -152,7 +152,7 @@ fn purge_warning(
             .map(|it| table.service(&it.name).map(|it| &**it));
         let mut chains = services
             .cartesian_product(listeners.iter())
-            .map(|(service, listener)| table.policy_chain(rule, &listener.name, service));
+            .map(|(service, listener)| table.policy_chain(rule, listener.open.name(), service));
         chains.any(|chain| table.cache_of(&chain).is_some())
     };
     if !rules.iter().any(|it| has_cache(it)) {

@@ -164,7 +164,7 @@ pub(crate) async fn table(Admitted(shared, call): Admitted) -> Reply {
     let listeners = shared.admin.listeners();
     let listeners: Vec<&str> = listeners
         .iter()
-        .map(|listener| listener.name.as_str())
+        .map(|listener| listener.open.name())
         .collect();
     let with_reason = |key: &ResourceKey, reason: &str| api::NotCompiled {
         kind: key.kind.to_string(),

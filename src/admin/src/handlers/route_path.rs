@@ -14,8 +14,8 @@ use raftgate_table::policy::{Section, section_against_strangers, steps};
 use raftgate_table::{AttachedPolicy, Attachment, CompiledRule, Snapshot};
 
 use super::policy_summary::sections;
+use crate::Listener;
 use crate::access::Principal;
-use crate::listeners::Listener;
 use crate::protocol::call::Admitted;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, ok_at};
@@ -53,7 +53,7 @@ pub(crate) async fn get(
 
 pub(super) fn listener(listener: &Listener) -> api::PathListener {
     api::PathListener {
-        name: listener.name.clone(),
+        name: listener.open.name().to_owned(),
         port: listener.open.port(),
         tls: listener.tls,
     }
@@ -115,7 +115,7 @@ fn guarded(view: &View<'_>, rules: &[Arc<CompiledRule>]) -> &'static str {
             .listeners
             .iter()
             .filter(|listener| listener.redirect_to_https.is_none())
-            .map(|listener| listener.name.as_str());
+            .map(|listener| listener.open.name());
         let services = rule
             .rule
             .backend_refs
@@ -134,7 +134,7 @@ fn guarded(view: &View<'_>, rules: &[Arc<CompiledRule>]) -> &'static str {
 
 /// Returns true if `listener` can pass a request to the route of `rule`.
 fn serves(listener: &Listener, rule: &CompiledRule) -> bool {
-    let shares_host = listener.hostname.as_deref().is_none_or(|own| {
+    let shares_host = listener.open.hostname.as_deref().is_none_or(|own| {
         let mut hosts = rule.hostnames().peekable();
         hosts.peek().is_none() || hosts.any(|host| hostname::intersect(own, host))
     });
@@ -166,7 +166,7 @@ impl<'a> View<'a> {
 
     fn rule(&self, compiled: &CompiledRule) -> api::PathRule {
         let rule = &compiled.rule;
-        let listeners = self.listeners.iter().map(|it| it.name.as_str());
+        let listeners = self.listeners.iter().map(|it| it.open.name());
         let listeners = listeners.pad_using(1, |_| "");
         let chain = listeners.flat_map(|name| self.table.policy_chain(compiled, name, None));
         let chain: Vec<_> = chain.unique_by(|attached| attached.name.clone()).collect();

@@ -15,7 +15,6 @@ use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use raftgate_controllers::{backups, judge, trials};
 use raftgate_identity::secrets::Keyring;
-use raftgate_model::path::EscapedSlashes;
 use raftgate_model::{
     Command, CommandBody, Kind, Name, NodeId, Operation, Outcome, ResourceKey, Revision, State,
     Timestamp, Transaction,
@@ -351,8 +350,8 @@ impl Api {
             callers,
             listeners: watch::channel(
                 [
-                    listener("public", 1, None),
-                    listener("inner", 2, Some("*.inner.example")),
+                    Listener::plain("public", 1, None),
+                    Listener::plain("inner", 2, Some("*.inner.example")),
                 ]
                 .into(),
             )
@@ -468,21 +467,6 @@ impl Api {
             body.to_string(),
         )
         .await
-    }
-}
-
-fn listener(name: &str, port: u16, hostname: Option<&str>) -> Listener {
-    let name = name.to_owned();
-    let hostname = hostname.map(str::to_owned);
-    let address = ([127, 0, 0, 1], port).into();
-    Listener {
-        name,
-        address,
-        hostname,
-        tls: false,
-        redirect_to_https: None,
-        trusted_proxies: Vec::new(),
-        escaped_slashes: EscapedSlashes::Refuse,
     }
 }
 

@@ -137,7 +137,7 @@ fn file_listeners(shared: &Shared, node: &NodeListeners) -> Vec<FileListener> {
     let described = node.open.iter().filter(is_of_file).map(|listener| {
         let has_tls = http
             .iter()
-            .any(|other| other.name == listener.name() && other.tls);
+            .any(|other| other.open.name() == listener.name() && other.tls);
         let of_http = if has_tls { "HTTPS" } else { "HTTP" };
         FileListener {
             name: listener.name().to_owned(),

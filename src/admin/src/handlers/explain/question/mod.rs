@@ -21,7 +21,7 @@ use raftgate_table::policy::client_address;
 use raftgate_table::{OpenListener, RequestView, Snapshot};
 use serde_json::Value;
 
-use crate::listeners::Listener;
+use crate::Listener;
 use crate::protocol::fields::{Fields, type_of};
 
 /// The client address to assume if `sourceAddress` is absent.
@@ -115,14 +115,14 @@ impl Question {
             &method,
             &uri,
             &headers,
-            local.header_limits.get(&named.name).copied(),
+            local.header_limits.get(named.open.name()).copied(),
         );
         set_forwarding_headers(&mut headers, listener, source)?;
         let merged = listener.open.role.merged_path(uri.path());
         let merged = merged.as_deref().unwrap_or(uri.path());
         let normal = normalize(merged, listener.escaped_slashes);
-        let has_checked_slash =
-            normal == Err(PathError::EscapedSlash) && local.checks_slashes.contains(&listener.name);
+        let has_checked_slash = normal == Err(PathError::EscapedSlash)
+            && local.checks_slashes.contains(listener.open.name());
         let path = match is_whole_server(&method, uri.path()) {
             true => Ok(Cow::Borrowed("*")),
             false if has_checked_slash => normalize(merged, EscapedSlashes::Keep),
@@ -139,7 +139,7 @@ impl Question {
             path: path.into_owned(),
             has_checked_slash,
             sent_path: uri.path().to_owned(),
-            body_bytes_max: local.body_limits.get(&listener.name).copied(),
+            body_bytes_max: local.body_limits.get(listener.open.name()).copied(),
             oversize,
             query: uri.query().map(str::to_owned),
             method,
@@ -310,18 +310,20 @@ fn listener<'a>(
     let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
     let at_port = listeners
         .iter()
-        .filter(|listener| listener.open.port() == port || listener.address.port() == port);
+        .filter(|listener| listener.open.port() == port || listener.open.address.port() == port);
     let found = match given {
-        Some(name) => listeners.iter().find(|listener| listener.name == name),
+        Some(name) => listeners
+            .iter()
+            .find(|listener| listener.open.name() == name),
         None => at_port
-            .min_by_key(|listener| listener.address.is_ipv6() != is_ipv6)
+            .min_by_key(|listener| listener.open.address.is_ipv6() != is_ipv6)
             .or_else(|| listeners.iter().find(|listener| listener.tls == is_https))
             .or(listeners.first()),
     };
     found.ok_or_else(|| {
         let known: Vec<&str> = listeners
             .iter()
-            .map(|listener| listener.name.as_str())
+            .map(|listener| listener.open.name())
             .collect();
         at(
             "/listener",
@@ -337,11 +339,12 @@ fn listener<'a>(
 /// hostname that accepts `host`.
 fn taking<'a>(named: &'a Listener, listeners: &'a [Listener], host: &str) -> Option<&'a Listener> {
     let shares = |other: &Listener| {
-        other.name == named.name || (other.address == named.address && named.address.port() != 0)
+        other.open.name() == named.open.name()
+            || (other.open.address == named.open.address && named.open.address.port() != 0)
     };
     hostname::taking(
         listeners.iter().filter(|other| shares(other)),
-        |other| other.hostname.as_deref(),
+        |other| other.open.hostname.as_deref(),
         host,
     )
 }

@@ -1,21 +1,14 @@
 //! Tests the parsing of explain requests.
 
-use raftgate_model::path::EscapedSlashes;
 use serde_json::json;
 
 use super::*;
 
 fn read(body: Value) -> Result<Question, Vec<FieldError>> {
-    let listener = |name: &str, port: u16, hostname: Option<&str>| {
-        Listener::from(crate::Listener {
-            name: name.to_owned(),
-            address: ([127, 0, 0, 1], port).into(),
-            hostname: hostname.map(str::to_owned),
-            tls: name == "inner",
-            redirect_to_https: None,
-            trusted_proxies: vec![([10, 0, 0, 0].into(), 8)],
-            escaped_slashes: EscapedSlashes::Refuse,
-        })
+    let listener = |name: &str, port: u16, hostname: Option<&str>| Listener {
+        tls: name == "inner",
+        trusted_proxies: vec![([10, 0, 0, 0].into(), 8)],
+        ..Listener::plain(name, port, hostname)
     };
     let shared = [
         listener("wild", 3, Some("*.example.com")),
