@@ -15,6 +15,7 @@
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
 //! | `queries`, `responder` | the queries to the members, and this node's reports for them |
 //! | `background` | the state and the checks that the server runs as tasks |
+//! | `upgrade` | the warning and the refusals while an upgrade is incomplete |
 //! | `upkeep` | invitations, the goal of voters, and rotations |
 //! | `drains` | probes of new endpoints, drains of old ones, and marks |
 //! | `handlers` | one module per group of calls |
@@ -45,6 +46,7 @@ mod queries;
 mod responder;
 mod server;
 mod trials;
+mod upgrade;
 mod upkeep;
 mod write;
 

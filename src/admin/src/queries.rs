@@ -26,9 +26,9 @@ raftgate_controllers::queries! {
     /// Requests the period whose audit lines are gone.
     pub(crate) AuditGap -> Option<Gap>;
     /// Starts a tail if necessary, and requests its new entries and the number of skipped ones.
-    pub(crate) PollTail(u64, TailFilter) -> tail::Polled;
-    /// Works like `PollTail`. It is a query of its own, because an older member must not ignore a filter.
     pub(crate) PollTailOf(u64, TailFilter, RequesterFilter) -> tail::Polled;
+    /// Works like `PollTailOf` for all requesters. Only members of 0.7.0 send it.
+    pub(crate) PollTail(u64, TailFilter) -> tail::Polled;
     /// Ends a tail.
     pub(crate) EndTail(u64) -> ();
     /// Requests the failed and slow requests.

@@ -325,7 +325,7 @@ fn cluster() -> Vec<Entry> {
         group
             .get(
                 "/v1/cluster",
-                reads::cluster,
+                members::cluster,
                 "getCluster",
                 "Read the members, the leader and the digests",
             )

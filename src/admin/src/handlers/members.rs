@@ -1,4 +1,4 @@
-//! Cluster membership: `/v1/cluster/members` and `/v1/cluster/leader`. [`raftgate_raft`] describes
+//! `/v1/cluster`, with its members, its leader and its feature level. [`raftgate_raft`] describes
 //! each change and when it is rejected. Every response contains this node's view of the cluster
 //! after the change.
 
@@ -9,19 +9,74 @@ use raftgate_admission::at;
 use raftgate_api::{self as api, field_names};
 use raftgate_model::NodeId;
 use raftgate_model::spec::FieldError;
-use raftgate_raft::{MemberChange, MemberError};
+use raftgate_raft::{MemberChange, MemberError, MemberStatus};
 use serde_json::Value;
 
-use super::reads::member;
 use crate::Shared;
 use crate::protocol::body::Received;
 use crate::protocol::call::{Admitted, Call};
+use crate::protocol::consistency::only_local;
 use crate::protocol::fields::Fields;
 use crate::protocol::fields::type_of;
 use crate::protocol::headers::IDEMPOTENCY_KEY;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, json_at, ok_at};
 use crate::protocol::target::Segments;
+
+/// `GET /v1/cluster`: the cluster as this node sees it.
+pub(crate) async fn cluster(Admitted(shared, call): Admitted) -> Reply {
+    only_local(&call)?;
+    shared.admin.cluster.refresh_status().await;
+    let status = shared.admin.cluster.status();
+    let state = shared.admin.cluster.state();
+    let table_divergence = shared.admin.live.divergence();
+    let body = api::ClusterStatus {
+        cluster_id: status.cluster_id.as_deref().map(str::to_owned),
+        cluster_name: status.cluster_name.to_string(),
+        node_id: status.node_id,
+        leader: status.leader,
+        term: status.term,
+        quorum: status.quorum,
+        members: status.members.into_iter().map(member).collect(),
+        revision: state.revision(),
+        digest: state.digest().to_string(),
+        state_digest: state.state_digest().to_string(),
+        endpoints_version: state.endpoints().version(),
+        endpoints_digest: state.endpoints().digest().to_string(),
+        last_log_index: status.last_log_index,
+        committed_index: status.committed_index,
+        applied_index: status.applied_index,
+        snapshot_index: status.snapshot_index,
+        purged_index: status.purged_index,
+        storage_failed: status.storage_failed,
+        bootstrap_failed: status.bootstrap_failed,
+        feature_level: state.feature_level(),
+        removed: status.removed,
+        joint_voters: status.joint,
+        diverged: status
+            .diverged
+            .or(table_divergence.map(|what| format!("live table: {what}"))),
+        #[cfg(feature = "next-format")]
+        note: state.note().into(),
+    };
+    Ok(ok_at(state.revision(), &body))
+}
+
+pub(crate) fn member(member: MemberStatus) -> api::Member {
+    api::Member {
+        id: member.id,
+        role: member.role.as_str().to_owned(),
+        peer_address: member.peer_address,
+        admin_address: member.admin_address,
+        version: member.version,
+        revision: member.revision,
+        digest: member.digest.map(|digest| digest.to_string()),
+        published: member.published,
+        lag_entries: member.lag_entries,
+        reachable: member.reachable,
+        diverged: member.diverged,
+    }
+}
 
 /// `POST /v1/cluster/members`: adds a node that is waiting to join. The node becomes a learner. The
 /// body is `{"peerAddress", "id"?}`.

@@ -8,7 +8,6 @@ use http::StatusCode;
 use raftgate_api as api;
 use raftgate_checks::reason_of;
 use raftgate_model::{Digest, Kind, Name, Resource, ResourceKey, Revision, Selection, State};
-use raftgate_raft::MemberStatus;
 use raftgate_table::PUBLICATIONS_MAX;
 use serde::Deserialize;
 
@@ -236,61 +235,6 @@ pub(crate) async fn publications(Admitted(shared, call): Admitted) -> Reply {
         publications: publications.collect(),
     };
     Ok(ok_at(shared.admin.live.load().revision, &body))
-}
-
-/// `GET /v1/cluster`: the cluster as this node sees it.
-pub(crate) async fn cluster(Admitted(shared, call): Admitted) -> Reply {
-    only_local(&call)?;
-    shared.admin.cluster.refresh_status().await;
-    let status = shared.admin.cluster.status();
-    let state = shared.admin.cluster.state();
-    let table_divergence = shared.admin.live.divergence();
-    let body = api::ClusterStatus {
-        cluster_id: status.cluster_id.as_deref().map(str::to_owned),
-        cluster_name: status.cluster_name.to_string(),
-        node_id: status.node_id,
-        leader: status.leader,
-        term: status.term,
-        quorum: status.quorum,
-        members: status.members.into_iter().map(member).collect(),
-        revision: state.revision(),
-        digest: state.digest().to_string(),
-        state_digest: state.state_digest().to_string(),
-        endpoints_version: state.endpoints().version(),
-        endpoints_digest: state.endpoints().digest().to_string(),
-        last_log_index: status.last_log_index,
-        committed_index: status.committed_index,
-        applied_index: status.applied_index,
-        snapshot_index: status.snapshot_index,
-        purged_index: status.purged_index,
-        storage_failed: status.storage_failed,
-        bootstrap_failed: status.bootstrap_failed,
-        feature_level: state.feature_level(),
-        removed: status.removed,
-        joint_voters: status.joint,
-        diverged: status
-            .diverged
-            .or(table_divergence.map(|what| format!("live table: {what}"))),
-        #[cfg(feature = "next-format")]
-        note: state.note().into(),
-    };
-    Ok(ok_at(state.revision(), &body))
-}
-
-pub(crate) fn member(member: MemberStatus) -> api::Member {
-    api::Member {
-        id: member.id,
-        role: member.role.as_str().to_owned(),
-        peer_address: member.peer_address,
-        admin_address: member.admin_address,
-        version: member.version,
-        revision: member.revision,
-        digest: member.digest.map(|digest| digest.to_string()),
-        published: member.published,
-        lag_entries: member.lag_entries,
-        reachable: member.reachable,
-        diverged: member.diverged,
-    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod certificates;
 mod configuration;
 mod conformance;
 mod console;
+mod corpus;
 mod departures;
 mod discoveries;
 mod domains;

@@ -7,18 +7,17 @@ use http::StatusCode;
 use itertools::Itertools as _;
 use raftgate_api as api;
 use raftgate_identity::secrets::rotation::{Holder, unreadable};
-use raftgate_model::limits::LEVEL_OF_0_8;
 use raftgate_model::upkeep::{Rotation, SoleAuthority};
-use raftgate_model::{CommandBody, State, Stored as _};
+use raftgate_model::{State, Stored as _};
 use raftgate_raft::{Node, RotationStep};
 
 use super::{checked_state, invitations, signing_node, write};
-use crate::Shared;
 use crate::protocol::call::Admitted;
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::node_list;
 use crate::protocol::render::{Reply, json_at, ok_at};
+use crate::{Shared, upgrade};
 
 pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
     let state = checked_state(&shared, &call).await?;
@@ -60,7 +59,7 @@ pub(crate) async fn begin(Admitted(shared, call): Admitted, request: Request) ->
     let body: api::NewRotation = read(&shared, &call, request).await?;
     let state = checked_state(&shared, &call).await?;
     let (node, _) = signing_node(&shared)?;
-    check_level(&shared, &state)?;
+    check_resealing(&shared, &state)?;
     check_can_finish(node)?;
     let permanent = node
         .status()
@@ -98,9 +97,9 @@ pub(crate) async fn begin(Admitted(shared, call): Admitted, request: Request) ->
 }
 
 /// Refuses to replace the cluster's encryption key if the history would have to keep the old one.
-fn check_level(shared: &Shared, state: &State) -> Result<(), Problem> {
+fn check_resealing(shared: &Shared, state: &State) -> Result<(), Problem> {
     let replaces_key = shared.admin.live.keyring().file_ids().is_empty();
-    match CommandBody::refusal(LEVEL_OF_0_8, state.feature_level()) {
+    match upgrade::resealing_refusal(state) {
         Some(refusal) if replaces_key => Err(Problem::conflict(format!(
             "a rotation must encrypt the history's secrets again, so {refusal}"
         ))),
@@ -139,7 +138,7 @@ pub(crate) async fn finish(Admitted(shared, call): Admitted) -> Reply {
             "no rotation is unfinished; begin one with `raftgate cluster rotate`".to_owned(),
         )
     })?;
-    check_level(&shared, &state)?;
+    check_resealing(&shared, &state)?;
     match progress.step {
         RotationStep::Spreading => {
             return Err(Problem::conflict(format!(

@@ -12,12 +12,9 @@
 //! | propose, and wait | `proposal`; `first_reports` waits for registries, and `ports` for listeners |
 //! | respond | `write_result`, or `failure` |
 
+pub(super) mod checking;
 pub(super) mod claims;
 pub(super) mod content;
-#[cfg(test)]
-mod corpus;
-
-pub(super) mod checking;
 pub(super) mod failure;
 mod fallbacks;
 mod first_reports;

@@ -48,7 +48,7 @@ pub fn check_resources(
     Ok(found.failures().map(|finding| finding.text()).collect())
 }
 
-pub(super) fn examine(written: Written, effect: Effect) -> Findings {
+pub(crate) fn examine(written: Written, effect: Effect) -> Findings {
     let place = Place {
         now: now(),
         ..Place::default()

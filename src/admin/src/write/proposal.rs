@@ -13,11 +13,11 @@ use raftgate_raft::ProposeError;
 use super::failure::{Shape, not_proposed, refused};
 use super::write_result::WriteResult;
 use super::{fallbacks, growth, managed};
-use crate::Shared;
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::now;
+use crate::{Shared, upgrade};
 
 /// Converts an outcome into a result, or into the problem that explains the rejection.
 pub(crate) fn result_of(outcome: Outcome, shape: Shape) -> Result<WriteResult, Problem> {
@@ -129,9 +129,7 @@ pub(crate) async fn preview(
     let body = CommandBody::Transaction(transaction);
     check_command(&state, &body)?;
     let command = command(call, body);
-    if let Some(reason) = command.body.refused_at(state.feature_level()) {
-        return Err(Problem::conflict(reason));
-    }
+    upgrade::check_supported(&state, &command.body)?;
     let client = Arc::clone(&call.principal);
     let table = shared.admin.live.load();
     offload(bytes, move || match state.preview(&command) {

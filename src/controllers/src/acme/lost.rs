@@ -32,7 +32,6 @@ pub(super) fn make_due(
 mod tests {
     use super::*;
     use raftgate_identity::secrets::Keyring;
-    use raftgate_model::limits::FEATURE_LEVEL_MAX;
     use raftgate_model::{Command, CommandBody, State, StatusChanges};
     use raftgate_table::acme::secret_location;
 
@@ -59,19 +58,14 @@ mod tests {
         };
         let documents = vec![issued.put("a"), due_at(60)];
         let mut state = State::default();
-        for body in [
-            CommandBody::RaiseFeatureLevel(FEATURE_LEVEL_MAX),
-            CommandBody::ChangeStatus(StatusChanges {
+        state.apply(&Command {
+            proposed_at: Timestamp(0),
+            actor: String::new(),
+            body: CommandBody::ChangeStatus(StatusChanges {
                 term: None,
                 documents,
             }),
-        ] {
-            state.apply(&Command {
-                proposed_at: Timestamp(0),
-                actor: String::new(),
-                body,
-            });
-        }
+        });
         let status = state.status();
         assert_eq!(
             make_due(status, &[], |_, _| true, Timestamp(1)),

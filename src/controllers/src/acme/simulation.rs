@@ -10,7 +10,6 @@ use fastrand::Rng;
 use raftgate_identity::secrets::{Keyring, SecretLocation};
 use raftgate_model::Stored as _;
 use raftgate_model::acme::{DnsCheck, DnsFault, HOUR, Issued, Order, Pause, Progress};
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::spec::canonical;
 use raftgate_model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, StatusChanges, Timestamp,
@@ -86,7 +85,6 @@ impl World {
             hosts: BTreeMap::new(),
             checks: Vec::new(),
         };
-        world.apply(CommandBody::RaiseFeatureLevel(FEATURE_LEVEL_MAX));
         for name in ["first", "second"] {
             let mut spec = json!({
                 "server": format!("https://{name}.example/"),

@@ -1,6 +1,7 @@
-//! The messages of a restart. The two sides may be of different versions, so a new field needs a default.
+//! The messages of a restart, apart from the offer.
+//!
+//! The two sides may be of different versions, so a new field needs a default.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,8 +12,6 @@ use raftgate_table::Snapshot;
 use raftgate_upstream::MarkList;
 use raftgate_upstream::census::{Question, UseReport};
 use serde::{Deserialize, Serialize};
-
-use crate::addresses::Addresses;
 
 /// The command's request.
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,21 +35,6 @@ pub(super) enum Reply {
     Failed(String),
     /// Only a stop and a start can restart this node.
     Impossible(String),
-}
-
-/// The first message to the new process. It follows the descriptors of stdin and of the listening sockets.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Offer {
-    pub(super) pid: i32,
-    pub(super) addresses: Addresses,
-    pub(super) feature_level: u32,
-    /// The result of [`raftgate_config::NodeConfig::fixed_values`].
-    pub(super) fixed: BTreeMap<String, String>,
-    /// The IDs of the configured encryption keys that secrets need.
-    pub(super) keys: BTreeSet<String>,
-    pub(super) drain_timeout: Duration,
-    /// The texts to use instead of the node's file, if any: one for the start, and perhaps one for a reload.
-    pub(super) files: Vec<String>,
 }
 
 /// A later message from the old process.

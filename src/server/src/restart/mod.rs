@@ -17,6 +17,7 @@
 //! | [`old_process`] | the steps of the old process |
 //! | [`successor`] | starts, watches and kills the new process |
 //! | [`new_process`] | the steps of the new process |
+//! | [`offer`] | the first message, and the new process's check of it |
 //! | [`messages`], [`channel`] | the protocol, which all later versions must understand |
 //! | [`supervisor`] | systemd, and the supervisors that allow no such restart |
 
@@ -24,6 +25,7 @@ mod channel;
 pub(crate) mod command;
 mod messages;
 pub(crate) mod new_process;
+mod offer;
 mod old_census;
 pub(super) mod old_process;
 mod successor;

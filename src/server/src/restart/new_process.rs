@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_config::{ConfigError, NodeConfig, Overrides};
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::usage::Report;
 use raftgate_model::{Kind, Published, Revision};
 use raftgate_proxy::Succession;
@@ -23,7 +22,8 @@ use tokio::time::{Instant, interval, sleep_until};
 use tokio_util::sync::DropGuard;
 
 use super::channel::{self, Channel, RESPONSE_TIMEOUT};
-use super::messages::{FromNew, FromOld, LastTable, Offer};
+use super::messages::{FromNew, FromOld, LastTable};
+use super::offer::{Offer, objection};
 use super::old_census::OldCensus;
 use crate::inherited::Inherited;
 
@@ -121,29 +121,6 @@ impl Takeover {
             confirmed: watch::Sender::default(),
         })
     }
-}
-
-fn objection(offer: &Offer, config: &NodeConfig, keys: &[String]) -> Option<String> {
-    if offer.feature_level > FEATURE_LEVEL_MAX {
-        return Some(format!(
-            "the data has feature level {}, but this program knows only {FEATURE_LEVEL_MAX}; \
-             install a later version",
-            offer.feature_level
-        ));
-    }
-    if let Some(key) = offer.keys.iter().find(|key| !keys.contains(key)) {
-        return Some(format!(
-            "secrets still need the encryption key {key}; list its file in \
-             `secrets.previous_key_files`"
-        ));
-    }
-    let (key, _) = config
-        .fixed_values()
-        .into_iter()
-        .find(|(key, value)| offer.fixed.get(key).is_some_and(|old| old != value))?;
-    Some(format!(
-        "`{key}` has changed; undo that, or stop and start the node"
-    ))
 }
 
 /// The old process, after it has released the store.
@@ -278,34 +255,5 @@ impl Predecessor {
             ?result,
             "the old process hangs, so it is killed"
         );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The text is that of the first version, whose offers every later one must read.
-    #[test]
-    fn an_offer_is_refused_for_a_later_level_a_missing_key_or_another_node() {
-        let config = NodeConfig::standalone(Default::default()).unwrap();
-        let text = r#"{"pid": 9, "addresses": {"peer": "127.0.0.1:1", "admin": "127.0.0.1:2", "listeners": {}},
-            "feature_level": 43, "fixed": {"cluster.ephemeral": "false", "later": ""}, "keys": ["k1"],
-            "drain_timeout": {"secs": 30, "nanos": 0}, "files": []}"#;
-        let check = |text: &str| {
-            objection(
-                &serde_json::from_str(text).unwrap(),
-                &config,
-                &["k1".into()],
-            )
-        };
-        assert_eq!(check(text), None);
-        for (old, new, words) in [
-            ("43", "999", "level 999"),
-            ("k1", "k2", "key k2"),
-            ("false", "true", "`cluster.ephemeral`"),
-        ] {
-            assert!(check(&text.replace(old, new)).unwrap().contains(words));
-        }
     }
 }

@@ -10,7 +10,6 @@ use futures_util::future::maybe_done;
 use raftgate_admin::Phase;
 use raftgate_base::task::End;
 use raftgate_controllers::usage::Reporter;
-use raftgate_identity::secrets::rotation::unreadable;
 use raftgate_model::login::ProviderLogout;
 use raftgate_model::usage::ReportId;
 use raftgate_proxy::Succession;
@@ -22,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
 use super::channel::{Channel, RESPONSE_TIMEOUT};
-use super::messages::{FromNew, FromOld, LastTable, Offer, Reply, Request};
+use super::messages::{FromNew, FromOld, LastTable, Reply, Request};
 use super::successor::{Failure, Program, Successor};
 use super::{Process, supervisor};
 use crate::preflight::absolute;
@@ -120,25 +119,7 @@ impl Server {
         for socket in &self.own_sockets {
             sockets.push(OwnedFd::try_clone(socket)?);
         }
-        let state = self.node.state();
-        let needed = unreadable(&state, &[]).into_iter().map(|(_, key)| key);
-        let returning = self
-            .process
-            .as_ref()
-            .filter(|_| program == Program::Running);
-        let offer = Offer {
-            pid: std::process::id().cast_signed(),
-            addresses: self.addresses.clone(),
-            feature_level: state.feature_level(),
-            fixed: self.config.fixed_values(),
-            keys: needed
-                .filter(|key| self.configured_keys.contains(key))
-                .collect(),
-            drain_timeout: proxy.drain_timeout,
-            files: returning
-                .map(|process| process.texts.clone())
-                .unwrap_or_default(),
-        };
+        let offer = self.offer(program, proxy.drain_timeout);
         Successor::start(program, &offer, &sockets, limit).await
     }
 

@@ -13,7 +13,8 @@ use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
 use super::channel::Channel;
-use super::messages::{FromNew, FromOld, LastTable, Offer};
+use super::messages::{FromNew, FromOld, LastTable};
+use super::offer::Offer;
 
 const FLAG: &str = "--take-over";
 /// The exit status of a program that does not know [`FLAG`].

@@ -16,6 +16,7 @@ use crate::Shared;
 use crate::cluster::Phase;
 use crate::protocol::render::node_list;
 use crate::protocol::render::now;
+use crate::upgrade::RAISE_COMMAND;
 
 /// The time for which a starting node waits to learn whether the others have a key that it lacks.
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(15);
@@ -135,8 +136,7 @@ pub(super) fn unused(shared: &Shared) -> Option<String> {
             node_list(members)
         ),
         None if !node.state().is_upgraded() => format!(
-            "keep {files} until the history is encrypted again, which needs `raftgate cluster \
-             raise-feature-level`"
+            "keep {files} until the history is encrypted again, which needs `{RAISE_COMMAND}`"
         ),
         None => format!("keep {files} until the leader has encrypted the remaining secrets again"),
     })

@@ -22,4 +22,3 @@ pub(crate) mod tail;
 mod tolerance;
 pub(crate) mod traffic;
 mod troubles;
-mod upgrade;

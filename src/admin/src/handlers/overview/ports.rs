@@ -114,9 +114,7 @@ fn udp_alert(problem: &UdpProblem) -> Finding {
 /// Returns a problem for each `Listener` resource if no node opens any.
 pub(super) fn unopened(reports: &Reports<NodeReport>, table: &Snapshot) -> Vec<Finding> {
     let mut received = reports.received.iter();
-    if !reports.missing.is_empty()
-        || received.any(|(_, report)| report.opens_resources != Some(false))
-    {
+    if !reports.missing.is_empty() || received.any(|(_, report)| report.opens_resources) {
         return Vec::new();
     }
     let names = table.listener_resources().keys();

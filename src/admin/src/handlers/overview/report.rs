@@ -6,7 +6,6 @@ use std::time::Instant;
 use raftgate_api::{Alert, Process, Stretch};
 use raftgate_checks::{Cause, Fact, Finding, codes, listeners_without_certificate, reason_of};
 use raftgate_controllers::members::Reports;
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{Kind, NodeId, Revision, Timestamp};
 use raftgate_observe::{ErrorOrigins, Machine, RecentTraffic};
 use raftgate_raft::Node;
@@ -18,6 +17,7 @@ use super::expiry::{CERTIFICATE_WARNING_DAYS, expiry_phrase, is_near};
 use crate::Shared;
 use crate::impact::guards;
 use crate::protocol::render::{now, system_time};
+use crate::upgrade::Program;
 
 /// The maximum number of excluded endpoints, and of resources that are not served, in a report.
 const LISTED_MAX: usize = 1_000;
@@ -29,7 +29,7 @@ pub(crate) struct NodeReport {
     pub(super) traffic: RecentTraffic,
     pub(super) excluded: Vec<Excluded>,
     /// The problems that need no comparison with other nodes.
-    /// They are JSON, because a member of another version may lack them, or have other codes.
+    /// They are JSON, because a member of another version may have other codes.
     pub(super) findings: serde_json::Value,
     /// The same problems for such a member.
     pub(super) problems: Vec<Alert>,
@@ -45,10 +45,10 @@ pub(crate) struct NodeReport {
     pub(super) suspects: Vec<Revision>,
     /// The guards that requests have lost, which a restarted node no longer knows.
     pub(super) lost_guards: Vec<witness::Finding>,
-    /// Whether the node opens `Listener` resources, unless it is too old to say.
-    pub(super) opens_resources: Option<bool>,
-    /// The highest feature level that the node supports, unless it is too old to say.
-    pub(super) feature_level_max: Option<u32>,
+    /// Whether the node opens `Listener` resources.
+    pub(super) opens_resources: bool,
+    #[serde(flatten)]
+    pub(crate) program: Program,
     pub(super) zone: Option<String>,
     pub(crate) last_backup: Option<Timestamp>,
 }
@@ -123,8 +123,8 @@ impl NodeReport {
             origins: shared.admin.metrics.error_origins(Instant::now()),
             lost_guards: guards::losses(shared),
             suspects: shared.judge.suspects(),
-            opens_resources: Some(shared.admin.node_listeners().opens_resources),
-            feature_level_max: Some(FEATURE_LEVEL_MAX),
+            opens_resources: shared.admin.node_listeners().opens_resources,
+            program: Program::OWN,
             process: Some(process(&shared.machine)),
             stretch: (shared.admin.cluster.node().and_then(Node::stretch)).map(|stretch| Stretch {
                 factor: stretch.factor,

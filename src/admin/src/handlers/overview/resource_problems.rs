@@ -52,7 +52,7 @@ pub(super) fn of_routes(
             total.counts += recent.counts;
             total.succeeded_at = total.succeeded_at.max(recent.succeeded_at);
             if recent.counts.errors() > 0 {
-                // An older member does not report it.
+                // A member keeps a limited number of error groups, so it may not know the revision.
                 let revision = report.failed_revisions.get(key.1).copied();
                 total.failed_revision = total
                     .failed_revision

@@ -18,10 +18,10 @@ use serde::Deserialize as _;
 use super::report::NodeReport;
 use super::tolerance::Tolerance;
 use super::traffic::{figures_with, origins, recent_counts, visible_routes};
-use super::{cluster_problems, resource_problems, upgrade};
+use super::{cluster_problems, resource_problems};
 use crate::Shared;
 use crate::access::Principal;
-use crate::handlers::reads::member;
+use crate::handlers::members::member;
 use crate::impact::guards;
 use crate::judge;
 use crate::protocol::body::offload;
@@ -29,6 +29,7 @@ use crate::protocol::call::Admitted;
 use crate::protocol::render::node_list;
 use crate::protocol::render::{Reply, ok_at, time};
 use crate::queries;
+use crate::upgrade;
 
 const PROBLEMS_MAX: usize = 100;
 

@@ -127,14 +127,8 @@ impl Tail {
 
     async fn poll(&self) -> Reports<Polled> {
         let filter = self.filter.clone();
-        let members = &self.shared.members;
-        if self.requester.is_all() {
-            return members
-                .unshared(&queries::PollTail(self.id, filter), &[])
-                .await;
-        }
         let query = queries::PollTailOf(self.id, filter, self.requester.clone());
-        members.unshared(&query, &[]).await
+        self.shared.members.unshared(&query, &[]).await
     }
 
     fn lines(&mut self, reports: Reports<Polled>) -> String {

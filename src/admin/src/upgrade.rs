@@ -1,20 +1,50 @@
-//! The warning about a feature level that is lower than this version supports.
+//! The warning and the refusals while the feature level is lower than this version supports.
 
 use itertools::Itertools as _;
 use raftgate_checks::{Finding, codes};
 use raftgate_controllers::members::Reports;
-use raftgate_model::limits::{FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, UPGRADE_PATHS};
-use raftgate_model::{EPHEMERAL_IDS, NodeId, State};
+use raftgate_model::limits::{FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, LEVEL_OF_0_8, UPGRADE_PATHS};
+use raftgate_model::{CommandBody, EPHEMERAL_IDS, NodeId, State};
 use raftgate_raft::{ClusterStatus, MemberStatus};
+use serde::{Deserialize, Serialize};
 
-use super::report::NodeReport;
+use crate::handlers::overview::report::NodeReport;
+use crate::protocol::problem::Problem;
 use crate::protocol::render::node_list;
+
+/// The command that completes an upgrade.
+pub(crate) const RAISE_COMMAND: &str = "raftgate cluster raise-feature-level";
+
+/// The part of a member's report that describes its program.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Program {
+    /// The highest supported level. A member that omits it has 0, and is reported as too old.
+    feature_level_max: u32,
+}
+
+impl Program {
+    pub(crate) const OWN: Program = Program {
+        feature_level_max: FEATURE_LEVEL_MAX,
+    };
+}
+
+/// Fails if the cluster's level does not allow the command yet.
+pub(crate) fn check_supported(state: &State, body: &CommandBody) -> Result<(), Problem> {
+    let refusal = body.refused_at(state.feature_level());
+    refusal.map_or(Ok(()), |reason| Err(Problem::conflict(reason)))
+}
+
+/// Returns the reason why the secrets in the history cannot be encrypted again yet.
+pub(crate) fn resealing_refusal(state: &State) -> Option<String> {
+    CommandBody::refusal(LEVEL_OF_0_8, state.feature_level())
+}
 
 /// A member's ID and its highest level, or `None` if it has not responded.
 type Support = (NodeId, Option<u32>);
 
 /// Returns a warning if the cluster's level is not the highest.
-pub(super) fn warning(
+pub(crate) fn warning(
     cluster: &ClusterStatus,
     state: &State,
     reports: &Reports<NodeReport>,
@@ -26,8 +56,7 @@ pub(super) fn warning(
     }
     let support = |member: &MemberStatus| {
         let report = reports.received.iter().find(|(id, _)| *id == member.id);
-        // The first versions did not report their level.
-        let highest = report.map(|(_, report)| report.feature_level_max.unwrap_or(0));
+        let highest = report.map(|(_, report)| report.program.feature_level_max);
         (member.id, highest)
     };
     let members = Vec::from_iter(cluster.members.iter().map(support));
@@ -40,9 +69,10 @@ fn describe(state: &State, members: &[Support]) -> Option<String> {
     if state.is_outdated() {
         let next_step = obstacle(state, members, FEATURE_LEVEL_MIN).unwrap_or_else(|| {
             if state.has_outdated_ingresses() {
-                "The raise changes how Ingresses are translated, so their controller is paused: read the \
-                 changelog of 0.4.0, and run `raftgate cluster raise-feature-level`"
-                    .to_owned()
+                format!(
+                    "The raise changes how Ingresses are translated, so their controller is \
+                     paused: read the changelog of 0.4.0, and run `{RAISE_COMMAND}`"
+                )
             } else {
                 "It raises itself as soon as it has a leader".to_owned()
             }
@@ -55,8 +85,8 @@ fn describe(state: &State, members: &[Support]) -> Option<String> {
     (level < FEATURE_LEVEL_MAX).then(|| {
         let next_step = obstacle(state, members, FEATURE_LEVEL_MAX).unwrap_or_else(|| {
             format!(
-                "All nodes support it: run `raftgate cluster raise-feature-level \
-                 {FEATURE_LEVEL_MAX}`, which cannot be undone"
+                "All nodes support it: run `{RAISE_COMMAND} {FEATURE_LEVEL_MAX}`, which cannot be \
+                 undone"
             )
         });
         format!(
@@ -115,6 +145,15 @@ mod tests {
             });
         }
         state
+    }
+
+    #[test]
+    fn a_report_has_the_level_among_its_own_fields() {
+        let text = r#"{"zone": "a", "feature_level_max": 52, "later": 1}"#;
+        let report: NodeReport = serde_json::from_str(text).unwrap();
+        assert_eq!(report.program.feature_level_max, 52);
+        let sent = serde_json::to_value(report).unwrap();
+        assert_eq!(sent["feature_level_max"], 52);
     }
 
     #[test]

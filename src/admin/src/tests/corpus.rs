@@ -109,7 +109,7 @@ fn result(sealer: &Sealer, kind: Kind, spec: &Value) -> Result<String, String> {
     let mut written = Written::default();
     let stored = written.add(&key, document, "");
     let own = if kind == Kind::Certificate {
-        super::offline::examine(written, Effect::default())
+        crate::write::offline::examine(written, Effect::default())
     } else {
         written.own
     };
