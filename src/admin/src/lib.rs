@@ -14,24 +14,25 @@
 //! | `access` | authentication, roles and scopes, the audit log |
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
 //! | `queries`, `responder` | the queries to the members, and this node's reports for them |
+//! | `background` | the state and the checks that the server runs as tasks |
+//! | `upgrade` | the warning and the refusals while an upgrade is incomplete |
 //! | `upkeep` | invitations, the goal of voters, and rotations |
 //! | `drains` | probes of new endpoints, drains of old ones, and marks |
 //! | `handlers` | one module per group of calls |
 //! | `judge` | notices and verdicts about the real effect of each revision |
 //! | `impact` | the predicted effect of a change on requests |
-//! | `trials` | tries a change on a share of the requests, and promotes or aborts it |
+//! | `trials` | the calls that start and end trials, and the checks of a promotion |
 //! | `write` | the write path: validation, secret encryption, warnings, proposal |
 //!
-//! The controller of trials is in this crate, because a promotion is a client's write, with all its
-//! checks. Other background work is in `raftgate_controllers`. The bodies of requests and
-//! responses are declared in `raftgate_api`. Configurations are streamed, so they can be of any size:
+//! `raftgate_controllers` runs the trials, drains and probes. The bodies of requests and responses
+//! are declared in `raftgate_api`. Configurations are streamed, so they can be of any size:
 //! `config_upload` receives them, and `config_reader` turns them into operations.
 //!
 //! There are deliberately no redirects to the leader, because a client never needs to know which
 //! node is the leader.
 
 mod access;
-
+mod background;
 mod calls;
 mod cluster;
 mod console;
@@ -45,6 +46,7 @@ mod queries;
 mod responder;
 mod server;
 mod trials;
+mod upgrade;
 mod upkeep;
 mod write;
 
@@ -60,11 +62,10 @@ use axum::middleware::from_fn_with_state;
 use axum::routing::post;
 use raftgate_api::openapi::Right;
 use raftgate_base::limits::Limits;
-use raftgate_base::task::{Running, Task};
-use raftgate_controllers::backups::{self, Backups};
+use raftgate_controllers::backups::Backups;
 use raftgate_controllers::judge::Judge;
 use raftgate_controllers::members::Members;
-use raftgate_controllers::zones;
+use raftgate_controllers::trials::Trials;
 use raftgate_model::Kind;
 use raftgate_observe::{Machine, Metrics};
 use raftgate_table::Live;
@@ -77,6 +78,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::access::callers::Callers;
 pub use self::access::oidc::OidcError;
+pub use self::background::Background;
 pub use self::calls::descriptions;
 pub use self::cluster::Listener;
 pub use self::cluster::Phase;
@@ -88,7 +90,7 @@ pub use write::offline::{check_resources, lint_resources};
 use self::access::audit::Audit;
 use self::access::budget::Budget;
 use self::access::identities::Overlaps;
-use self::handlers::overview::losses::{self, Losses};
+use self::handlers::overview::losses::Losses;
 use self::handlers::overview::status::CountCache;
 use self::protocol::backlog::Backlog;
 use self::protocol::problem::Problem;
@@ -154,7 +156,7 @@ struct SharedFields {
     guard_turn: Arc<tokio::sync::Mutex<()>>,
     openings: impact::openings::Openings,
     losses: Losses,
-    trials: trials::controller::Figures,
+    trials: Arc<Trials>,
     arrival: handlers::health::Arrival,
     key_check: handlers::overview::keys::StartCheck,
     turns: Turns,
@@ -228,62 +230,22 @@ pub struct ServingOptions {
     pub data_dir: Option<std::path::PathBuf>,
 }
 
-/// Builds the router of the admin API. The current runtime, if there is one, also runs its background
-/// work and handles the queries of other members.
-pub fn router(admin: AdminState, options: ServingOptions) -> Router {
-    let (router, tasks) = router_with_tasks(admin, options);
-    // Only a task with its own thread can fail to start.
-    let started = tasks.into_iter().flat_map(|task| task.start(|| {}));
-    started.for_each(Running::detach);
-    router
-}
-
-/// Works like [`router`], but returns the background work for the caller to start.
-pub fn router_with_tasks(admin: AdminState, options: ServingOptions) -> (Router, Vec<Task>) {
+/// Builds the router of the admin API, and returns it with the subjects of its background work.
+/// `runtime` handles the queries of other members.
+pub fn router(admin: AdminState, options: ServingOptions, runtime: Handle) -> (Router, Background) {
     let has_console = options.has_console;
     let shared = share(admin, options);
-    let tasks = Handle::try_current().map(|runtime| {
-        let responder = Responder {
-            shared: Arc::downgrade(&shared),
-            runtime,
-        };
-        shared.admin.cluster.serve_inspections(Box::new(responder));
-        tasks(&shared)
-    });
-    (routes(shared, has_console), tasks.unwrap_or_default())
-}
-
-/// Returns the background work, which also ends once the router is dropped.
-///
-/// This list is separate from that in `server`, because these tasks need the API's private state.
-fn tasks(shared: &Arc<Shared>) -> Vec<Task> {
-    let weak = || Arc::downgrade(shared);
-    let AdminState {
-        cluster,
-        live,
-        metrics,
-        ..
-    } = &shared.admin;
-    handlers::metrics::sample_pushes(shared);
-    let verdicts = raftgate_controllers::judge::run(Arc::downgrade(&shared.judge), metrics.clone());
-    let mut tasks = vec![
-        Task::on_admin("verdicts", verdicts),
-        Task::on_admin("trials", trials::controller::run(weak())),
-        Task::on_admin("guards", impact::guards::run(weak())),
-        Task::on_admin("key-check", handlers::overview::keys::check_start(weak())),
-        Task::on_admin("losses", losses::run(weak())),
-    ];
+    let cluster = &shared.admin.cluster;
+    cluster.serve_inspections(Box::new(Responder {
+        shared: Arc::downgrade(&shared),
+        runtime,
+    }));
     if let Some(node) = cluster.node().filter(|node| !node.is_ephemeral()) {
-        node.set_host(Box::new(upkeep::Process(weak())));
-        let members = Arc::downgrade(&shared.members);
-        let schedule = Arc::downgrade(&shared.backups);
-        tasks.extend([
-            Task::on_admin("zones", zones::run(node.clone(), Arc::clone(live), members)),
-            Task::on_admin("backups", backups::run(schedule, node.clone())),
-            Task::on_admin("exports", upkeep::record_files(weak(), node.clone())),
-        ]);
+        node.set_host(Box::new(upkeep::Process(Arc::downgrade(&shared))));
     }
-    tasks
+    handlers::metrics::sample_pushes(&shared);
+    let background = Background::of(&shared);
+    (routes(shared, has_console), background)
 }
 
 fn share(admin: AdminState, mut options: ServingOptions) -> Arc<Shared> {
@@ -300,10 +262,13 @@ fn share(admin: AdminState, mut options: ServingOptions) -> Arc<Shared> {
     let data_dir = options.data_dir.clone();
     let backups = Backups::new(Arc::clone(&cluster), Arc::clone(&live), settings, data_dir);
     Arc::new_cyclic(|shared: &Weak<Shared>| {
+        let host = Weak::<Shared>::clone(shared);
         let shared = shared.clone();
         let members = Arc::new(Members::new(cluster, move |query| {
             Box::pin(responder::report(shared.clone(), query))
         }));
+        let metrics = admin.metrics.clone();
+        let trials = Trials::new(Arc::clone(&members), Arc::clone(&live), metrics, host);
         Shared::from(SharedFields {
             admin,
             budgets: Budgets::new(),
@@ -318,7 +283,7 @@ fn share(admin: AdminState, mut options: ServingOptions) -> Arc<Shared> {
             guard_turn: Arc::default(),
             openings: Default::default(),
             losses: Losses::default(),
-            trials: Default::default(),
+            trials: Arc::new(trials),
             arrival: handlers::health::Arrival::start(),
             key_check: handlers::overview::keys::StartCheck::new(),
             turns: Turns::default(),

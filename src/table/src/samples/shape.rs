@@ -31,7 +31,6 @@ pub struct RouteId {
     /// The route's kind.
     pub kind: Kind,
     /// The route's name.
-    /// The name of the header or parameter.
     pub name: String,
 }
 
@@ -82,6 +81,7 @@ pub enum ResponseOrigin {
 pub struct Met {
     /// Whether it is on a header, and not on a query parameter.
     pub is_header: bool,
+    /// The name of the header or parameter.
     pub name: String,
     /// Whether `text` is a value, and not a regular expression.
     pub is_exact: bool,

@@ -114,9 +114,7 @@ fn udp_alert(problem: &UdpProblem) -> Finding {
 /// Returns a problem for each `Listener` resource if no node opens any.
 pub(super) fn unopened(reports: &Reports<NodeReport>, table: &Snapshot) -> Vec<Finding> {
     let mut received = reports.received.iter();
-    if !reports.missing.is_empty()
-        || received.any(|(_, report)| report.opens_resources != Some(false))
-    {
+    if !reports.missing.is_empty() || received.any(|(_, report)| report.opens_resources) {
         return Vec::new();
     }
     let names = table.listener_resources().keys();
@@ -137,7 +135,7 @@ fn file_listeners(shared: &Shared, node: &NodeListeners) -> Vec<FileListener> {
     let described = node.open.iter().filter(is_of_file).map(|listener| {
         let has_tls = http
             .iter()
-            .any(|other| other.name == listener.name() && other.tls);
+            .any(|other| other.open.name() == listener.name() && other.tls);
         let of_http = if has_tls { "HTTPS" } else { "HTTP" };
         FileListener {
             name: listener.name().to_owned(),
