@@ -1,9 +1,8 @@
 //! Builds the rules for the locations of one Ingress on one host.
 
-use percent_encoding::percent_decode_str;
-use raftgate_model::Name;
 use raftgate_model::acme::CHALLENGE_PATH;
 use raftgate_model::managed::FilterType;
+use raftgate_model::{Name, query};
 use regex_syntax::escape;
 use serde_json::{Value, json};
 
@@ -283,13 +282,9 @@ fn rewrite(location: &Location<'_>) -> Result<Vec<Value>, String> {
     if !path.starts_with('/') || target.ends_with('?') {
         return Err("must start with `/`, and must not end with `?`".to_owned());
     }
-    let parameter = |text: &str| {
-        let (name, value) = text.split_once('=').unwrap_or((text, ""));
-        let decoded = |it: &str| {
-            percent_decode_str(&it.replace('+', " "))
-                .decode_utf8_lossy()
-                .into_owned()
-        };
+    let parameter = |(name, value): (&str, &str)| {
+        let decoded =
+            |text: &str| String::from_utf8_lossy(&query::decoded(text.as_bytes())).into_owned();
         let name = expand(name, decoded, |_| None)?;
         if let Ok(value) = expand(value, decoded, |name| {
             group("", name).filter(String::is_empty)
@@ -301,9 +296,7 @@ fn rewrite(location: &Location<'_>) -> Result<Vec<Value>, String> {
             json!({"name": name, "template": expand(value, literal, |name| group("capture:", name))?}),
         )
     };
-    let added: Vec<Value> = query
-        .split('&')
-        .filter(|it| !it.is_empty())
+    let added: Vec<Value> = query::pairs(query)
         .map(parameter)
         .collect::<Result<_, String>>()?;
     let mut filters = vec![

@@ -1,10 +1,11 @@
 //! A request or a response as a script sees it, with Envoy's pseudo-headers.
 
 use bytes::Bytes;
-use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, Entry, HOST, UPGRADE};
+use http::header::{CONNECTION, CONTENT_LENGTH, Entry, HOST, UPGRADE};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use raftgate_model::client_info::{is_consumer_claim, is_spelled_like};
+use raftgate_model::cookies;
 use raftgate_model::hostname::host_of;
 use raftgate_model::overrides::{overrides_method, overrides_path, remove_listed, remove_where};
 use raftgate_model::path::has_dot_segment;
@@ -141,12 +142,7 @@ impl Message {
         remove_where(&mut headers, |name| {
             overrides_method(name) || overrides_path(name)
         });
-        let cookies = Vec::from_iter(headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes));
-        if cookies.len() > 1
-            && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
-        {
-            headers.insert(COOKIE, joined);
-        }
+        cookies::join(&mut headers);
         headers.insert("x-request-id", id);
         Message::new(Start::Request(method, target), headers, is_empty)
     }

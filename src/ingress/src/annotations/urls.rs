@@ -3,6 +3,7 @@
 
 use http::Uri;
 use raftgate_model::managed::FilterType;
+use raftgate_model::query;
 use serde_json::json;
 
 use super::valid_rule;
@@ -92,9 +93,8 @@ pub(super) fn sign_in(text: &str, parameter: &str) -> Result<String, String> {
     }
     let parameter = substitute(parameter, |_| None)?;
     let query = url.split_once('?').map(|(_, query)| query);
-    let has_parameter = query.is_some_and(|it| {
-        it.split('&')
-            .any(|it| it.starts_with(&format!("{parameter}=")))
+    let has_parameter = query.is_some_and(|query| {
+        query::parameters(query).any(|it| it.starts_with(&format!("{parameter}=")))
     });
     let separator = if query.is_some() { '&' } else { '?' };
     Ok(if has_parameter {

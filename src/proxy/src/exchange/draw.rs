@@ -8,6 +8,7 @@ use std::sync::Arc;
 use http::header::{ACCEPT, CACHE_CONTROL, REFERER, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Uri};
 use raftgate_base::time;
+use raftgate_model::cookies;
 use raftgate_model::header_value;
 use raftgate_model::trial::{COOKIE_PREFIX, Group, Seat, TrialId};
 use raftgate_table::impact::Cohort;
@@ -17,7 +18,6 @@ use raftgate_table::{AcceptedRoutes, CompiledRule, Matched, RequestView, Snapsho
 use super::Exchange;
 use super::policies::login::renewal::OF_CDNS;
 use super::prepare::session::Session;
-use crate::message::cookies;
 
 /// The rule of a request, or the table that has none for it.
 type Found = Result<Matched, Arc<Snapshot>>;

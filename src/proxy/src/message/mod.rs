@@ -3,7 +3,6 @@
 
 pub(super) mod authority;
 pub(super) mod compression;
-pub(super) mod cookies;
 pub(super) mod cors;
 pub(super) mod edits;
 pub(super) mod error;

@@ -1,9 +1,10 @@
-//! Splits a query or a form, and applies the filter `QueryModifier`.
+//! Finds a parameter in a query or a form, and applies the filter `QueryModifier`.
 
 use std::borrow::Cow;
 
 use itertools::Itertools as _;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use raftgate_model::query::{self, decoded, name_and_value};
 use raftgate_model::spec::{Parameter, QueryModifier};
 use raftgate_table::policy::parameter_value;
 
@@ -14,18 +15,13 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 /// Returns each parameter as it was sent. An empty query has none.
-pub(crate) fn parameters(query: &str) -> impl Iterator<Item = &str> {
-    query.split('&').filter(|_| !query.is_empty())
+fn parameters(query: &str) -> impl Iterator<Item = &str> {
+    query::parameters(query).filter(|_| !query.is_empty())
 }
 
 /// Returns the encoded value of the first parameter with this name.
 pub(crate) fn value<'a>(query: &'a str, name: &str) -> Option<&'a str> {
     parameters(query).find_map(|parameter| parameter_value(parameter, name))
-}
-
-/// Decodes a name or a value as backends do, with `+` for a space.
-pub(crate) fn decoded(text: &str) -> Vec<u8> {
-    percent_decode_str(&text.replace('+', " ")).collect()
 }
 
 /// Returns the new query. A parameter for which `value_of` has no value is omitted. The parameters
@@ -44,7 +40,7 @@ pub(crate) fn modified(
     let mut unset: Vec<&Parameter> = modifier.set.iter().collect();
     let mut parameters = Vec::new();
     for parameter in self::parameters(query) {
-        let name = decoded(parameter.split('=').next().unwrap_or_default());
+        let name = decoded(name_and_value(parameter).0.as_bytes());
         let is_named = |own: &String| own.as_bytes() == name;
         if let Some(index) = unset.iter().position(|it| is_named(&it.name)) {
             parameters.extend(written(unset.remove(index)));

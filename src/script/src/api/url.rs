@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use mlua::{Error, Lua, LuaString, Result, Table, Variadic};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_encode};
+use raftgate_model::cookies;
+use raftgate_model::query::{byte_pairs, decoded};
 
 use super::{Object, This};
 use crate::job::Job;
@@ -29,26 +31,6 @@ fn bounded(text: &[u8]) -> Result<&[u8]> {
     }
 }
 
-/// Decodes one name or value of a query, in which `+` is a space.
-fn decoded(text: &[u8]) -> Vec<u8> {
-    let spaced = Vec::from_iter(text.iter().map(|it| if *it == b'+' { b' ' } else { *it }));
-    percent_decode(&spaced).collect()
-}
-
-/// Splits `text` into names and values. A name without `=` has an empty value.
-fn pairs(text: &[u8], separator: u8) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let parts = text
-        .split(move |it| *it == separator)
-        .filter(|it| !it.is_empty());
-    parts.map(|part| {
-        let mut halves = part.splitn(2, |it| *it == b'=');
-        (
-            halves.next().unwrap_or_default(),
-            halves.next().unwrap_or_default(),
-        )
-    })
-}
-
 pub(super) fn library(lua: &Lua) -> Result<Table> {
     let encode = |_: &Lua, text: LuaString| {
         Ok(percent_encode(bounded(&text.as_bytes())?, RESERVED).to_string())
@@ -68,7 +50,7 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
 fn parse_query(lua: &Lua, text: LuaString) -> Result<Table> {
     let table = lua.create_table()?;
     let text = text.as_bytes();
-    for (name, value) in pairs(bounded(text.strip_prefix(b"?").unwrap_or(&text))?, b'&') {
+    for (name, value) in byte_pairs(bounded(text.strip_prefix(b"?").unwrap_or(&text))?) {
         let name = lua.create_string(decoded(name))?;
         if !table.contains_key(&name)? {
             table.raw_set(name, lua.create_string(decoded(value))?)?;
@@ -123,15 +105,15 @@ fn query_of(job: &Job) -> Result<&str> {
 pub(super) fn install(handle: &Object<'_>) -> Result<()> {
     handle.add("query", |lua, job, (_, wanted): (This, LuaString)| {
         let found =
-            pairs(query_of(job)?.as_bytes(), b'&').filter(|(name, _)| wanted == decoded(name));
+            byte_pairs(query_of(job)?.as_bytes()).filter(|(name, _)| wanted == decoded(name));
         returned(lua, found.map(|(_, value)| decoded(value)))
     })?;
     handle.add("cookie", |lua, job, (_, wanted): (This, LuaString)| {
         query_of(job)?;
         job.message.note_read(b"cookie");
         let lines = job.message.values("cookie", &job.facts);
-        let cookies = lines.into_iter().flat_map(|line| pairs(line, b';'));
-        let found = cookies.filter(|(name, _)| wanted == name.trim_ascii());
-        returned(lua, found.map(|(_, value)| value.trim_ascii()))
+        let cookies = lines.into_iter().flat_map(cookies::pairs);
+        let found = cookies.filter(|(name, _)| wanted == *name);
+        returned(lua, found.map(|(_, value)| value))
     })
 }

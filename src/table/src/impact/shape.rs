@@ -8,7 +8,7 @@ use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
 use raftgate_model::path::has_dot_segment;
 use raftgate_model::spec::{RouteMatch, StreamMode, Subject, ValueMatch};
-use raftgate_model::{Kind, Revision, web_call};
+use raftgate_model::{Kind, Revision, query, web_call};
 use serde::{Deserialize, Serialize};
 
 use crate::decision::{Facts, declared_length};
@@ -178,8 +178,8 @@ impl Shape {
         };
         let is_preflight = request.method == Method::OPTIONS
             && request.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
-        let parameters = request.query.into_iter().flat_map(|query| query.split('&'));
-        let parameters = parameters.filter_map(|parameter| parameter.split('=').next());
+        let parameters = request.query.into_iter().flat_map(query::pairs);
+        let parameters = parameters.map(|(name, _)| name);
         // A rule also gets the requests whose body is refused, although they have met none of its conditions.
         let is_tested = !matched.is_some_and(|matched| matched.lacks_fields(request.headers));
         let met = conditions

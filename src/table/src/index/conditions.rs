@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use http::{HeaderMap, Method};
 use percent_encoding::percent_decode_str;
+use raftgate_model::query;
 use raftgate_model::spec::{HeaderMatch, QueryMatch, RouteMatch, Subject, ValueMatch};
 use serde::Serialize;
 
@@ -194,12 +195,7 @@ pub(crate) fn queries_match(conditions: &RouteMatch, query: Option<&str>) -> boo
 /// Returns true if the first parameter with the expected name matches. A `+` is literal, because
 /// only form encoding treats it as a space.
 fn query_matches(expected: &QueryMatch, query: Option<&str>) -> bool {
-    let parameters = query
-        .unwrap_or_default()
-        .split('&')
-        .filter(|parameter| !parameter.is_empty());
-    let mut pairs =
-        parameters.map(|parameter| parameter.split_once('=').unwrap_or((parameter, "")));
+    let mut pairs = query::pairs(query.unwrap_or_default());
     let first = pairs.find(|(name, _)| percent_decode_str(name).eq(expected.name.bytes()));
     first.is_some_and(|(_, value)| match &expected.value {
         ValueMatch::Exact(text) => percent_decode_str(value).eq(text.bytes()),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use http::HeaderName;
 use http::header::COOKIE;
+use raftgate_model::query;
 use raftgate_model::spec::{CacheSettings, Filter, KeySettings, NameFilter, Script};
 
 use crate::{AttachedPolicy, Matched};
@@ -154,7 +155,7 @@ impl NeededParameters {
 
     /// Returns the `target` of a backend's request without the parameters that `key` may remove.
     pub fn target(&self, key: &KeySettings, target: &str) -> String {
-        let sent: HashSet<&str> = self.sent.split('&').collect();
+        let sent: HashSet<&str> = query::parameters(&self.sent).collect();
         let is_separator =
             |character: char| !character.is_alphanumeric() && !"_-".contains(character);
         let words = self

@@ -2,7 +2,7 @@
 
 use http::header::{AUTHORIZATION, COOKIE, IF_MATCH, IF_UNMODIFIED_SINCE, UPGRADE};
 use http::{HeaderMap, HeaderName, Method};
-use raftgate_model::header_value;
+use raftgate_model::cookies;
 use raftgate_model::spec::{Filter, KeySettings, NameFilter};
 use raftgate_model::trial::COOKIE_PREFIX;
 
@@ -92,20 +92,8 @@ pub fn personal_template<'a>(
 
 /// Returns a request's cookies, each with its name.
 fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let lines = headers.get_all(COOKIE).into_iter();
-    let cookies = lines
-        .flat_map(|line| line.as_bytes().split(|it| *it == b';'))
-        .map(<[u8]>::trim_ascii);
-    cookies.filter(|it| !it.is_empty()).map(|cookie| {
-        (
-            cookie
-                .split(|it| *it == b'=')
-                .next()
-                .unwrap_or_default()
-                .trim_ascii(),
-            cookie,
-        )
-    })
+    let cookies = cookies::all(headers).filter(|cookie| !cookie.is_empty());
+    cookies.map(|cookie| (cookies::name_and_value(cookie).0, cookie))
 }
 
 fn is_keyed(key: &KeySettings, cookie: &[u8]) -> bool {
@@ -136,18 +124,15 @@ pub fn remove_ignored(key: &KeySettings, own: Option<&str>, headers: &mut Header
     let own = own
         .filter(|_| matches!(filter, Some(NameFilter::Ignore(_))))
         .map(str::as_bytes);
-    let is_kept = |name| {
+    let is_kept = |name: &[u8]| {
         is_keyed(key, name)
             || (filter.is_none_or(|filter| filter.keeps(name))
                 && Some(name) != own
                 && !is_of_trial(name))
     };
-    let kept =
-        Vec::from_iter(cookies(headers).filter(|it| is_kept(it.0)).map(|it| it.1)).join(&b"; "[..]);
-    headers.remove(COOKIE);
-    if let Some(kept) = header_value(kept).ok().filter(|it| !it.is_empty()) {
-        headers.insert(COOKIE, kept);
-    }
+    cookies::retain(headers, |cookie| {
+        !cookie.is_empty() && is_kept(cookies::name_and_value(cookie).0)
+    });
 }
 
 /// Returns true if a request has a cookie whose value is not in the key.

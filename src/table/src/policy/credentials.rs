@@ -5,9 +5,10 @@
 
 use std::borrow::Cow;
 
-use http::header::{AUTHORIZATION, COOKIE};
+use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName};
 use percent_encoding::percent_decode_str;
+use raftgate_model::{cookies, query};
 
 /// A credential, `None` if there is none, or the reason why it cannot be read.
 pub(super) type Lookup<'a> = Result<Option<Cow<'a, str>>, &'static str>;
@@ -42,9 +43,7 @@ pub(super) fn in_header<'a>(headers: &'a HeaderMap, name: &HeaderName, scheme: &
 
 /// Returns the values of the cookies with this name, without their quotes (RFC 6265 §4.1.1).
 pub fn cookie_values<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [u8]> {
-    let lines = headers.get_all(COOKIE).into_iter();
-    let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let values = cookies.filter_map(move |cookie| cookie_value(cookie, name));
+    let values = cookies::all(headers).filter_map(move |cookie| cookie_value(cookie, name));
     values.map(|value| {
         let unquoted = value.strip_prefix(b"\"");
         unquoted
@@ -61,7 +60,7 @@ pub(super) fn in_cookie<'a>(headers: &'a HeaderMap, name: &str) -> Lookup<'a> {
 
 /// Returns the decoded value of a query parameter.
 pub(super) fn in_query<'a>(query: Option<&'a str>, name: &str) -> Lookup<'a> {
-    let parameters = query.into_iter().flat_map(|query| query.split('&'));
+    let parameters = query.into_iter().flat_map(query::parameters);
     let values = parameters.filter_map(|parameter| parameter_value(parameter, name));
     let decoded = values.map(|value| percent_decode_str(value).decode_utf8_lossy());
     single(
@@ -81,7 +80,7 @@ pub fn cookie_value<'a>(cookie: &'a [u8], name: &str) -> Option<&'a [u8]> {
 
 /// Returns the encoded value of one query parameter if it has this name.
 pub fn parameter_value<'a>(parameter: &'a str, name: &str) -> Option<&'a str> {
-    let (found, value) = parameter.split_once('=').unwrap_or((parameter, ""));
+    let (found, value) = query::name_and_value(parameter);
     percent_decode_str(found).eq(name.bytes()).then_some(value)
 }
 

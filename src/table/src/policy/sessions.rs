@@ -6,14 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{COOKIE, ORIGIN, SEC_WEBSOCKET_VERSION};
+use http::header::{ORIGIN, SEC_WEBSOCKET_VERSION};
 use http::{HeaderMap, HeaderValue};
 use raftgate_base::clock;
 use raftgate_model::header_value;
 use raftgate_model::login::{Logout, ProviderLogout, SUBJECT_CLAIMS, WITHOUT_SID};
 use raftgate_model::redirect::ClientOrigin;
 use raftgate_model::spec::{Login, Renewal};
-use raftgate_model::{Digest, Name, Timestamp};
+use raftgate_model::{Digest, Name, Timestamp, cookies};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use thiserror::Error;
@@ -180,14 +180,11 @@ pub struct Sessions<'a> {
 /// Returns the names of a request's login cookies, each with the size of the whole cookie. Browsers
 /// send the oldest first.
 pub fn login_cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, usize)> {
-    let lines = headers.get_all(COOKIE).into_iter();
-    let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let ours = cookies
-        .map(<[u8]>::trim_ascii)
-        .filter(|it| it.starts_with(LOGIN_COOKIE_PREFIX.as_bytes()));
+    let ours =
+        cookies::all(headers).filter(|cookie| cookie.starts_with(LOGIN_COOKIE_PREFIX.as_bytes()));
     ours.filter_map(|cookie| {
-        let name = cookie.split(|byte| *byte == b'=').next()?;
-        Some((str::from_utf8(name.trim_ascii()).ok()?, cookie.len()))
+        let (name, _) = cookies::name_and_value(cookie);
+        Some((str::from_utf8(name).ok()?, cookie.len()))
     })
 }
 

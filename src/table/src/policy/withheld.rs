@@ -5,8 +5,8 @@ use http::header::{AUTHORIZATION, COOKIE};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, Uri};
 use raftgate_model::client_info::{is_consumer_claim, is_spelled_like};
-use raftgate_model::header_value;
 use raftgate_model::overrides::remove_where;
+use raftgate_model::{cookies, query};
 
 use super::{Hidden, cookie_value, parameter_value};
 use crate::{AttachedPolicy, Service, Snapshot};
@@ -95,31 +95,17 @@ pub fn hide(hidden: &[Hidden], headers: &mut HeaderMap, uri: &mut Uri) {
 }
 
 fn remove_cookie(headers: &mut HeaderMap, name: &str) {
-    let has_name = |cookie: &[u8]| cookie_value(cookie, name).is_some();
-    let cookies = headers
-        .get_all(COOKIE)
-        .iter()
-        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let rest = cookies
-        .map(<[u8]>::trim_ascii)
-        .filter(|cookie| !has_name(cookie))
-        .collect::<Vec<_>>()
-        .join(&b"; "[..]);
-    headers.remove(COOKIE);
-    if let Some(value) = header_value(rest).ok().filter(|value| !value.is_empty()) {
-        headers.insert(COOKIE, value);
-    }
+    cookies::retain(headers, |cookie| cookie_value(cookie, name).is_none());
 }
 
 /// Returns `uri` without the query parameter `name`, or `None` if it has no such parameter.
 fn without_parameter(uri: &Uri, name: &str) -> Option<Uri> {
     let query = uri.query()?;
     let has_name = |parameter: &str| parameter_value(parameter, name).is_some();
-    if !query.split('&').any(has_name) {
+    if !query::parameters(query).any(has_name) {
         return None;
     }
-    let rest: Vec<&str> = query
-        .split('&')
+    let rest: Vec<&str> = query::parameters(query)
         .filter(|parameter| !has_name(parameter))
         .collect();
     let target = match rest.is_empty() {

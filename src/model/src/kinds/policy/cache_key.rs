@@ -9,6 +9,7 @@ use http::HeaderName;
 use percent_encoding::percent_decode_str;
 
 use crate::kinds::route::parse::matches::header_name;
+use crate::query;
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach, Type};
@@ -85,9 +86,8 @@ impl KeySettings {
             "oauth_signature",
             "temp_url_sig",
         ];
-        let mut parameters = query
-            .split('&')
-            .filter_map(|parameter| parameter.split_once('='));
+        let mut parameters =
+            query::parameters(query).filter_map(|parameter| parameter.split_once('='));
         parameters.any(|(name, _)| NAMES.iter().any(|known| name.eq_ignore_ascii_case(known)))
     }
 
@@ -112,16 +112,13 @@ impl KeySettings {
         else {
             return target.into();
         };
-        let name_of = |parameter: &'a str| {
-            Cow::from(percent_decode_str(
-                parameter.split('=').next().unwrap_or_default(),
-            ))
-        };
+        let name_of =
+            |parameter: &'a str| Cow::from(percent_decode_str(query::name_and_value(parameter).0));
         let is_kept = |parameter: &&'a str| {
             let name = name_of(parameter);
             !parameter.is_empty() && (filter.keeps(&name) || is_needed(&name, parameter))
         };
-        let mut kept = Vec::from_iter(query.split('&').filter(is_kept));
+        let mut kept = Vec::from_iter(query::parameters(query).filter(is_kept));
         if self.sorts_query {
             // The order of one name's values can matter, so the sort is stable.
             kept.sort_by_cached_key(|it| name_of(it));

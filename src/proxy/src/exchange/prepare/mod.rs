@@ -14,6 +14,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, Version, request};
 use hyper::body::Body;
 use raftgate_model::client_info::is_consumer_claim;
+use raftgate_model::cookies;
 use raftgate_model::spec::Filter;
 use raftgate_table::{Matched, is_grpc};
 use raftgate_upstream::ClientBody;
@@ -30,7 +31,7 @@ use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
 use crate::message::protocol::Protocol;
 use crate::message::upgrade::Upgrade;
-use crate::message::{cookies, filter, grpc, headers};
+use crate::message::{filter, grpc, headers};
 
 /// A request that is ready to be forwarded.
 pub(super) struct Prepared {
@@ -232,7 +233,9 @@ fn remove_for_gateway(head: &mut request::Parts, present: HeaderSet) {
     if present.has(HeaderSet::EXPECT) {
         head.headers.remove(EXPECT);
     }
-    cookies::join(&mut head.headers, present);
+    if present.has(HeaderSet::COOKIE) {
+        cookies::join(&mut head.headers);
+    }
     if present.has(HeaderSet::CONTENT_LENGTH) {
         headers::write_length_plainly(&mut head.headers);
     }

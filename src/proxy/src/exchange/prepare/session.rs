@@ -21,7 +21,7 @@ use raftgate_base::time;
 use raftgate_model::client_info::X_FORWARDED_PROTO;
 use raftgate_model::header_value;
 use raftgate_model::spec::{SESSION_KEY, SessionCarrier, SessionPersistence};
-use raftgate_model::{Name, Timestamp};
+use raftgate_model::{Name, Timestamp, cookies};
 use raftgate_table::Matched;
 use raftgate_table::decision::Target;
 use raftgate_table::policy::{cookie_value, cookie_values};
@@ -30,7 +30,6 @@ use siphasher::sip::SipHasher24;
 
 use super::backend::Backend;
 use crate::connection::Downstream;
-use crate::message::cookies;
 
 /// The number of cookies with the session's name that are tried. Several paths can each have one.
 const COOKIES_MAX: usize = 4;

@@ -7,6 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, request};
 use percent_encoding::percent_decode_str;
 use raftgate_base::time;
 use raftgate_model::Timestamp;
+use raftgate_model::query::decoded;
 use raftgate_model::spec::{self, Filter, HeaderModifier, HeaderTemplate, TemplatePart, Variable};
 use raftgate_table::Matched;
 use raftgate_table::policy::{client_address, cookie_values};
@@ -142,7 +143,7 @@ impl<'a> Variables<'a> {
                     TemplatePart::Text(text) => bytes.extend_from_slice(text.as_bytes()),
                     // The backend must read a `+` in the copy as it would in the original.
                     TemplatePart::Variable(Variable::Query(name)) => {
-                        bytes.extend(query::decoded(query::value(old, name)?));
+                        bytes.extend(decoded(query::value(old, name)?.as_bytes()));
                     }
                     TemplatePart::Variable(variable) => {
                         bytes.extend_from_slice(&self.get(variable)?)

@@ -13,6 +13,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, request};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use raftgate_model::Digest;
 use raftgate_model::login::CALLBACK_PATH;
+use raftgate_model::query;
 use raftgate_model::redirect::ClientOrigin;
 use raftgate_table::policy::{
     LOGOUT_MARK_PREFIX, SessionTokens, Sessions, cookie_values, is_cross_origin, login_cookie,
@@ -27,7 +28,6 @@ use super::{
 };
 use crate::exchange::respond::{Content, Reply};
 use crate::message::error::ProxyError;
-use crate::message::query;
 use crate::worker::Worker;
 
 /// The start of a logout's `state`, which no login's has. The rest is the encoded path to return to.
