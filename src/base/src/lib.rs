@@ -4,6 +4,7 @@ pub mod backoff;
 pub mod clock;
 pub mod descriptors;
 pub mod durable;
+pub mod hyper_client;
 pub mod key_exchange;
 pub mod limits;
 pub mod membership;

@@ -19,7 +19,6 @@
 //! | `monitor` | background work: name lookups and health checks |
 //! | `overload` | per-service limits and circuit breakers |
 //! | `http1`, `http2`, `tls` | protocols; changing the protocol or TLS settings creates a new endpoint |
-//! | `hyper_client` | connections for the gateway's own requests, such as health checks |
 //! | `body` | request bodies: streamed ([`RequestBody`]), kept for a retry ([`Replay`]), copied for a mirror ([`BodyCopy`]) |
 //!
 //! Everything except the TLS settings, `monitor` and `overload` belongs to one worker thread, and
@@ -41,7 +40,6 @@ mod endpoint;
 mod error;
 mod http1;
 mod http2;
-mod hyper_client;
 mod monitor;
 mod overload;
 mod servers;

@@ -10,10 +10,9 @@ use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, RETRY_AFTER, USER_
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
 use itertools::Itertools as _;
 use kube::config::{KubeConfigOptions, Kubeconfig};
+use raftgate_base::hyper_client::{self, Sender};
 use raftgate_config::{KubernetesConnection, Settings};
 use raftgate_controllers::discovery::Options;
 use raftgate_identity::secrets::SecretLocation;
@@ -131,7 +130,7 @@ enum Transport {
     Direct {
         connector: Connector,
         token: Option<Secret>,
-        pool: RefCell<Vec<SendRequest<Full<Bytes>>>>,
+        pool: RefCell<Vec<Sender>>,
     },
 }
 
@@ -275,10 +274,7 @@ impl Client {
                     Some(sender) => sender,
                     None => {
                         let stream = connector.connect(0, ServerProtocol::Http1).await?;
-                        let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-                        // The task ends when the sender and its response are dropped.
-                        tokio::spawn(connection);
-                        sender
+                        hyper_client::open(stream).await?
                     }
                 };
                 let response = sender.send_request(request.body(Full::new(call.body))?);

@@ -16,11 +16,10 @@ use flate2::write::GzEncoder;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HOST, RETRY_AFTER, TE, USER_AGENT};
 use http::{HeaderMap, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use itertools::Itertools as _;
 use percent_encoding::percent_decode;
 use prost::Message;
+use raftgate_base::hyper_client::Connection;
 use raftgate_base::stream::BoxedStream;
 use raftgate_base::time;
 use rustls::ClientConfig;
@@ -28,7 +27,6 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 
 use super::Cause;
@@ -103,16 +101,6 @@ struct Delay {
     seconds: u32,
     #[prost(uint32, tag = "2")]
     nanos: u32,
-}
-
-enum Sender {
-    Http1(http1::SendRequest<Full<Bytes>>),
-    Http2(http2::SendRequest<Full<Bytes>>),
-}
-
-struct Connection {
-    sender: Sender,
-    task: AbortOnDropHandle<hyper::Result<()>>,
 }
 
 pub(super) struct Collector {
@@ -202,18 +190,14 @@ impl Collector {
         let open = self
             .connection
             .take()
-            .filter(|connection| !connection.task.is_finished());
+            .filter(|connection| !connection.is_closed());
         let connection = match open {
             Some(connection) => connection,
             None => connect(&self.destination, self.load_tls).await?,
         };
-        let response = match &mut self.connection.insert(connection).sender {
-            Sender::Http1(sender) => {
-                sender.ready().await?;
-                sender.send_request(request).await?
-            }
-            Sender::Http2(sender) => sender.send_request(request).await?,
-        };
+        let connection = self.connection.insert(connection);
+        connection.ready().await?;
+        let response = connection.send(request).await?;
         let (mut head, body) = response.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?;
         head.headers
@@ -274,16 +258,11 @@ async fn connect(destination: &Destination, load_tls: LoadTls) -> Result<Connect
     } else {
         Box::new(socket)
     };
-    let stream = TokioIo::new(stream);
-    let (sender, task) = if is_grpc {
-        let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
-        (Sender::Http2(sender), tokio::spawn(connection))
+    if is_grpc {
+        Ok(Connection::http2(stream).await?)
     } else {
-        let (sender, connection) = http1::handshake(stream).await?;
-        (Sender::Http1(sender), tokio::spawn(connection))
-    };
-    let task = AbortOnDropHandle::new(task);
-    Ok(Connection { sender, task })
+        Ok(Connection::http1(stream).await?)
+    }
 }
 
 /// Returns the start of a collector's message, as one line.

@@ -9,13 +9,13 @@ use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::{HeaderMap, Request, Response, Version};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
+use raftgate_base::hyper_client;
 use raftgate_base::pb::health::{self, ServingStatus};
 use raftgate_model::spec::{ActiveCheck, CheckRequest, HeaderValue, ServiceSpec, socket_path};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::endpoint::Endpoint;
-use crate::hyper_client;
 use std::sync::Arc;
 
 /// The maximum size of the response to a gRPC check.

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use http::header::{HOST, USER_AGENT};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
+use raftgate_base::hyper_client::{self, Sender};
 use raftgate_model::header_value;
 use raftgate_model::spec::ServerAddress;
 use tokio::time::timeout;
 
 use super::connector::Connector;
-use crate::hyper_client::{self, Sender};
 use crate::tls::ServerProtocol;
 
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -7,15 +7,13 @@ use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use http_body_util::{BodyExt as _, Empty};
-use hyper::client::conn::http1::handshake;
-use hyper_util::rt::TokioIo;
+use http_body_util::{BodyExt as _, Full};
+use raftgate_base::hyper_client::Connection;
 use raftgate_identity::tls::{ClientFiles, client_config};
 use raftgate_model::header_value;
 use raftgate_model::spec::ServerAddress;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -102,7 +100,7 @@ impl<'a> Gateway<'a> {
             .header(HOST, header_value(&request.host)?)
             .header(ACCEPT, "*/*")
             .header(USER_AGENT, "raftgate-compare")
-            .body(Empty::<Bytes>::new())?;
+            .body(Full::<Bytes>::default())?;
         let headers = message.headers_mut();
         headers.extend((!request.method.is_safe()).then(|| (CONTENT_LENGTH, HeaderValue::from(0))));
         for (name, value) in &request.headers {
@@ -120,10 +118,8 @@ impl<'a> Gateway<'a> {
         } else {
             HeaderMap::new()
         };
-        let (mut sender, connection) = handshake(TokioIo::new(stream)).await?;
-        let mut task = JoinSet::new();
-        task.spawn(connection);
-        let (head, mut body) = sender.send_request(message).await?.into_parts();
+        let mut connection = Connection::http1(stream).await?;
+        let (head, mut body) = connection.send(message).await?.into_parts();
         let mut bytes = Vec::new();
         let read = async {
             while bytes.len() < BODY_BYTES_MAX
