@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use raftgate_controllers::discovery::Options;
 use raftgate_model::managed::ManagedBy;
-use raftgate_model::schema::walk::feature_level;
 use raftgate_model::spec::canonical;
 use raftgate_model::text;
 use raftgate_model::{
@@ -93,11 +92,8 @@ fn transaction(
     }
     let spec = validated(Kind::Discovery, spec).map_err(|error| error.to_string())?;
     let spec = canonical(&spec).map_err(|error| error.message)?;
-    let level = feature_level(Kind::Discovery, &spec);
-    if level > state.feature_level() {
-        return Err(format!(
-            "the settings need `raftgate cluster raise-feature-level {level}`"
-        ));
+    if let Some(raise) = state.raise_needed_for(Kind::Discovery, &spec) {
+        return Err(format!("the settings need `{raise}`"));
     }
     let revision = stored.map_or(Revision::ZERO, |it| it.revision);
     Ok(stored
@@ -115,7 +111,6 @@ fn transaction(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftgate_model::limits::FEATURE_LEVEL_MAX;
     use raftgate_model::{Command, CommandBody, Timestamp};
 
     fn commit(state: &mut State, body: CommandBody) {
@@ -130,10 +125,6 @@ mod tests {
     fn the_discovery_follows_its_file_except_for_a_pause() {
         let plan = |text, state: &State| transaction("k8s", Path::new("k8s.yaml"), text, state);
         let mut state = State::default();
-        commit(
-            &mut state,
-            CommandBody::RaiseFeatureLevel(FEATURE_LEVEL_MAX),
-        );
         assert!(plan("", &state).unwrap_err().contains("is empty"));
         assert!(plan("via: Air", &state).unwrap_err().starts_with("/via: "));
 

@@ -88,5 +88,5 @@ pub use record::{DigestedRecord, RecordError, StateBuilder, StateRecord};
 pub use resource::{Name, NameError, Resource, ResourceKey};
 pub use selection::{Selection, check_prefix};
 pub use staging::{Activation, Chunk, StagedChunk, UploadId};
-pub use state::State;
+pub use state::{RaiseCommand, State};
 pub use status::{Status, StatusChanges, Stored, TRANSIENT};

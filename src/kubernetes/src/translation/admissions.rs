@@ -18,7 +18,7 @@ use raftgate_model::spec::canonical;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::own_objects::{check_level, is_guard};
+use super::own_objects::is_guard;
 use super::reader::{Checked, Fault, Reader, digest};
 use crate::server::{Id, Object};
 
@@ -172,7 +172,7 @@ impl Admissions {
         }
         let (_, result) = self.results.get(id)?;
         Some(result.clone().and_then(|(spec, warnings)| {
-            check_level(reader, key.kind, &spec)?;
+            reader.check_writable(key.kind, &spec)?;
             reader.plan_stored(&key, spec);
             Ok(warnings)
         }))

@@ -109,8 +109,8 @@ pub(crate) struct Translation {
     incomplete: BTreeSet<Rc<Id>>,
     expressions: Expressions,
     defaults: Rc<Defaults>,
-    /// The feature level of the last translation.
-    feature_level: u32,
+    /// Whether the cluster's upgrade was complete at the last translation.
+    is_upgraded: bool,
     sealed: Sealed,
     footprints: BTreeMap<Unit, Footprint>,
     readers: BTreeMap<Input, BTreeSet<Unit>>,
@@ -136,7 +136,7 @@ impl Translation {
             incomplete: BTreeSet::new(),
             expressions: Expressions::default(),
             defaults: Rc::default(),
-            feature_level: 0,
+            is_upgraded: false,
             sealed: Sealed::default(),
             footprints: BTreeMap::new(),
             readers: BTreeMap::new(),
@@ -286,10 +286,8 @@ impl Translation {
 
     /// Translates the units whose inputs have changed.
     pub(crate) fn run(&mut self, store: &Store, state: &State) -> Effects {
-        if std::mem::replace(&mut self.feature_level, state.feature_level())
-            != state.feature_level()
-        {
-            self.note(&Input::FeatureLevel);
+        if std::mem::replace(&mut self.is_upgraded, state.is_upgraded()) != state.is_upgraded() {
+            self.note(&Input::Upgrade);
         }
         let mut effects = Effects::default();
         let settings = self.settings.clone();

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftgate_model::intent::Intent;
-use raftgate_model::limits::LEVEL_OF_0_8;
 use raftgate_model::managed::{ObjectType, Resolver, SECRET_LABEL, validated};
-use raftgate_model::schema::walk::feature_level;
 use raftgate_model::spec::{check_bundle, may_be_guard};
 use raftgate_model::{Kind, Name};
 use raftgate_table::FALLBACK_CHAIN_MAX;
@@ -18,7 +16,7 @@ use super::objects::Reference;
 use super::reader::{Checked, Fault, Reader};
 use crate::server::{Id, Object, ObjectKind};
 
-const INVALID: &str = "Invalid";
+pub(super) const INVALID: &str = "Invalid";
 pub(super) const CYCLE: &str = "FallbackCycle";
 
 /// The facts for the status of an object.
@@ -260,35 +258,26 @@ pub(super) fn backend_fields(reader: &Reader<'_>, policy: &Object, plans: bool) 
     if let Some(valid) = valid.as_object_mut() {
         valid.retain(|name, _| fields.get(name).is_some());
     }
-    check_level(reader, Kind::Service, valid.to_string().as_bytes())?;
+    reader.check_writable(Kind::Service, valid.to_string().as_bytes())?;
     Ok(valid)
-}
-
-/// Fails if a spec needs a higher feature level, because the cluster would refuse the controller's whole write.
-pub(super) fn check_level(reader: &Reader<'_>, kind: Kind, spec: &[u8]) -> Checked {
-    let level = feature_level(kind, spec);
-    if level > reader.feature_level() {
-        let message = format!("it needs `raftgate cluster raise-feature-level {level}`");
-        return Err(Fault::new(INVALID, message));
-    }
-    Ok(())
 }
 
 /// Removes `intended` while older members cannot read it, and returns a warning about that. An intent changes no
 /// request, so it must not make its object invalid.
 fn postpone_intent(reader: &Reader<'_>, kind: Kind, spec: &mut Value) -> Checked<Option<String>> {
-    if spec["intended"].is_null() || reader.feature_level() >= LEVEL_OF_0_8 {
+    if spec["intended"].is_null() {
         return Ok(None);
     }
+    let Some(raise) = reader.pending_raise() else {
+        return Ok(None);
+    };
     let intended = spec
         .as_object_mut()
         .and_then(|spec| spec.remove("intended"));
     // A wrong value must not wait for the higher level to break the object.
     validated(kind, json!({"intended": intended}))
         .map_err(|error| Fault::new(INVALID, format!("/spec{error}")))?;
-    Ok(Some(format!(
-        "`intended` takes effect after `raftgate cluster raise-feature-level {LEVEL_OF_0_8}`"
-    )))
+    Ok(Some(format!("`intended` takes effect after `{raise}`")))
 }
 
 /// Returns true for a RequestPolicy that may refuse requests.

@@ -12,7 +12,7 @@ use raftgate_identity::secrets::Keyring;
 use raftgate_model::limits::DOCUMENT_BYTES_MAX;
 use raftgate_model::managed::{Grants, ManagedBy, Rights, is_offered, resource_name};
 use raftgate_model::spec::{GatewaySettings, IngressSettings, canonical};
-use raftgate_model::{Kind, Name, ResourceKey, State};
+use raftgate_model::{Kind, Name, RaiseCommand, ResourceKey, State};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -20,6 +20,7 @@ use super::attachments::Use;
 use super::budget::Counts;
 use super::fields::{self, Read};
 use super::objects::{Grant, Reference};
+use super::own_objects::INVALID;
 pub(crate) use raftgate_model::managed::{digest, validated};
 
 use crate::server::{Defaults, Id, Object, ObjectKind, Store};
@@ -79,8 +80,8 @@ pub(super) enum Input {
     Defaults,
     /// The endpoints of a Service.
     Pods(Id),
-    /// The feature level of raftgate's cluster.
-    FeatureLevel,
+    /// Whether the upgrade of raftgate's cluster is complete.
+    Upgrade,
     /// The keys that seal secrets.
     Keys,
     /// The policies that target an object.
@@ -165,9 +166,20 @@ impl<'a> Reader<'a> {
         room
     }
 
-    pub(super) fn feature_level(&self) -> u32 {
-        self.note(Input::FeatureLevel);
-        self.state.feature_level()
+    /// Returns the command that completes the cluster's upgrade, unless it is complete.
+    pub(super) fn pending_raise(&self) -> Option<RaiseCommand> {
+        self.note(Input::Upgrade);
+        self.state.pending_raise()
+    }
+
+    /// Fails if older members cannot read a spec, because the cluster would then refuse the
+    /// controller's whole write.
+    pub(super) fn check_writable(&self, kind: Kind, spec: &[u8]) -> Checked {
+        self.note(Input::Upgrade);
+        match self.state.raise_needed_for(kind, spec) {
+            Some(raise) => Err(Fault::new(INVALID, format!("it needs `{raise}`"))),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn note(&self, input: Input) {

@@ -81,7 +81,7 @@ impl State {
                 self.unchanged(Vec::new())
             }
             CommandBody::RaiseFeatureLevel(level) => {
-                self.feature_level = self.feature_level.max(*level);
+                self.raise_to(*level);
                 self.unchanged(Vec::new())
             }
             CommandBody::ChangeEndpoints(changes) => {

@@ -7,6 +7,8 @@ mod level;
 mod origins;
 mod retention;
 
+pub use level::RaiseCommand;
+
 use std::ops::Bound;
 use std::sync::Arc;
 

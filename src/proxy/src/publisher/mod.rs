@@ -357,7 +357,7 @@ impl PublisherTask {
             && old.endpoints_version == state.endpoints().version()
             && old.status().version() == state.status().version()
             && old.access_version() == state.access().version()
-            && old.feature_level() == state.feature_level()
+            && old.is_upgraded() == state.is_upgraded()
             && old.has_local_endpoints == has_local_endpoints;
         // The abort of a trial changes nothing else.
         let has_same_trials = self.published.trial_uploads().eq(state.trial_uploads());

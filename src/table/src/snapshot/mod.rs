@@ -97,7 +97,7 @@ pub struct Snapshot {
     pub(super) teams: Arc<Teams>,
     /// The services that have `slowStart`.
     slowly_starting: OrdSet<Name>,
-    feature_level: u32,
+    is_upgraded: bool,
     published_at: OnceLock<SystemTime>,
     pub(super) trial_tables: Vec<TrialTable>,
     /// The trial whose table this is.
@@ -162,7 +162,7 @@ impl Snapshot {
             pattern_count: 0,
             teams: Arc::default(),
             slowly_starting: OrdSet::new(),
-            feature_level: 0,
+            is_upgraded: false,
             published_at: OnceLock::new(),
             trial_tables: Vec::new(),
             trial: None,
@@ -339,9 +339,9 @@ impl Snapshot {
             .filter_map(|name| self.service(name))
     }
 
-    /// Returns the feature level of the source state.
-    pub fn feature_level(&self) -> u32 {
-        self.feature_level
+    /// Returns true if the upgrade of the cluster was complete in the source state.
+    pub fn is_upgraded(&self) -> bool {
+        self.is_upgraded
     }
 
     /// Returns all services in arbitrary order.

@@ -15,11 +15,6 @@ use crate::shared_endpoints::SharedEndpoints;
 use crate::unreadable::closed_listener;
 
 impl Snapshot {
-    /// Returns [`State::is_upgraded`] of the source state.
-    pub(crate) fn is_upgraded(&self) -> bool {
-        self.feature_level >= raftgate_model::limits::LEVEL_OF_0_8
-    }
-
     /// Rebuilds the guard index if a service or a listener has gained its first guard.
     fn refresh_guards(&mut self) {
         if !self.guards.is_stale() {
@@ -68,7 +63,7 @@ impl Snapshot {
         self.login_key.follow(state.status(), &self.keyring);
         self.purges.follow(state.status());
         self.teams = self.teams.following(state.access());
-        self.feature_level = state.feature_level();
+        self.is_upgraded = state.is_upgraded();
         self.revision = state.revision();
         self.digest = state.digest();
         self.source = state.only_resources();
