@@ -9,10 +9,10 @@ use std::io::{self, Read as _, Write};
 use std::path::{Path, PathBuf};
 
 use raftgate_model::access::{AccessChange, Token};
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{Command, CommandBody, Name, NodeId, State};
 use thiserror::Error;
 
+use super::level::{LevelLimit, NewerLevel};
 use super::new_cluster::create_cluster;
 use super::path_error::PathError;
 use super::sidecar::{DirectoryLock, Identity};
@@ -31,17 +31,12 @@ pub enum BackupError {
         source: io::Error,
     },
     /// The backup was written by a newer version.
-    #[error(
-        "backup {path}: it is at feature level {found}, but this version supports up to {known}: \
-         restore it with a newer version"
-    )]
-    FeatureLevel {
+    #[error("backup {path}: it is {level}: restore it with a newer version")]
+    TooNew {
         /// The path of the backup.
         path: PathBuf,
-        /// The backup's feature level.
-        found: u32,
-        /// The highest feature level that this version supports.
-        known: u32,
+        /// The backup's level.
+        level: NewerLevel,
     },
     /// The data directory contains files that would be lost.
     #[error(
@@ -109,13 +104,10 @@ impl Backup {
             path: path.to_path_buf(),
             source,
         })?;
-        let found = state.feature_level();
-        let known = FEATURE_LEVEL_MAX;
-        if found > known {
-            return Err(BackupError::FeatureLevel {
+        if let Err(level) = LevelLimit::PROGRAM.check(&state) {
+            return Err(BackupError::TooNew {
                 path: path.to_path_buf(),
-                found,
-                known,
+                level,
             });
         }
         // A node's snapshot file is also accepted, so strip the member and request records that are

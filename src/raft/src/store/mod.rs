@@ -26,6 +26,7 @@ mod codec;
 pub(crate) mod delay;
 mod failure;
 mod format;
+mod level;
 mod log;
 mod new_cluster;
 mod open;
@@ -51,6 +52,7 @@ pub use backup::{Backup, BackupError, write_backup};
 pub use blocking::Blocking;
 pub use codec::{CodecError, decode_command, encode_command};
 pub use failure::Failure;
+pub use level::NewerLevel;
 pub(crate) use log::DiskWatch;
 #[cfg(test)]
 pub(crate) use log::sled_file::SledFile;

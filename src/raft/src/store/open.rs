@@ -13,6 +13,7 @@ use tracing::info;
 use super::blocking::Blocking;
 use super::failure::Failure;
 use super::format::{DiskMark, DiskVote};
+use super::level::LevelLimit;
 use super::log::database::Database;
 use super::log::keys::{COMMITTED, PURGED};
 use super::log::sled_file::SledFile;
@@ -42,6 +43,24 @@ pub struct StoreOptions {
     pub feature_level_max: u32,
     /// The metrics that the store updates.
     pub metrics: Metrics,
+}
+
+impl StoreOptions {
+    /// Returns the options of a store that accepts every level of this version.
+    pub fn new(
+        dir: &Path,
+        node_id: Option<NodeId>,
+        cluster_name: &str,
+        metrics: Metrics,
+    ) -> StoreOptions {
+        StoreOptions {
+            dir: dir.to_path_buf(),
+            node_id,
+            cluster_name: cluster_name.to_owned(),
+            feature_level_max: LevelLimit::PROGRAM.0,
+            metrics,
+        }
+    }
 }
 
 /// An open store.
@@ -105,7 +124,7 @@ pub fn open(options: StoreOptions) -> Result<Opened, OpenError> {
     let examined = examine(&options)?;
     let (writer, opened) = assemble(
         options.metrics,
-        options.feature_level_max,
+        LevelLimit(options.feature_level_max),
         examined,
         Blocking::Threads,
         LOG_BYTES_MIN,
@@ -152,7 +171,7 @@ pub fn open_simulated(options: StoreOptions, simulated: Simulated) -> Result<Ope
     let examined = examine_with(&options, Blocking::Here, || Ok(simulated.file))?;
     let (writer, opened) = assemble(
         options.metrics,
-        options.feature_level_max,
+        LevelLimit(options.feature_level_max),
         examined,
         Blocking::Here,
         simulated.snapshot_log_bytes,
@@ -237,12 +256,10 @@ fn examine_with(
         log_id: file.meta().last_log_id,
         membership: file.meta().last_membership.clone(),
     });
-    let level = current.state.feature_level();
-    if level > options.feature_level_max {
-        return Err(OpenError::FeatureLevel {
+    if let Err(level) = LevelLimit(options.feature_level_max).check(&current.state) {
+        return Err(OpenError::TooNew {
             path: dir.to_path_buf(),
-            found: level,
-            known: options.feature_level_max,
+            level,
         });
     }
     let log_error = |reason: String| OpenError::Log {
@@ -468,7 +485,7 @@ fn check(
 
 fn assemble(
     metrics: Metrics,
-    feature_level_max: u32,
+    limit: LevelLimit,
     examined: Examined,
     blocking: Blocking,
     snapshot_log_bytes: u64,
@@ -509,7 +526,7 @@ fn assemble(
         metrics,
         blocking,
     };
-    let state_machine = StateMachine::new(current, feature_level_max, snapshots);
+    let state_machine = StateMachine::new(current, limit, snapshots);
     #[cfg(feature = "known-bugs")]
     shared.publish_early_to(state_machine.early());
     let opened = Opened {
@@ -538,18 +555,11 @@ fn assemble(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftgate_model::limits::FEATURE_LEVEL_MAX;
 
     #[test]
     fn a_full_disk_advises_freeing_space_instead_of_replacing_the_node() {
         let directory = tempfile::tempdir().unwrap();
-        let options = StoreOptions {
-            dir: directory.path().to_path_buf(),
-            node_id: Some(1),
-            cluster_name: "test".to_owned(),
-            feature_level_max: FEATURE_LEVEL_MAX,
-            metrics: Metrics::new(),
-        };
+        let options = StoreOptions::new(directory.path(), Some(1), "test", Metrics::new());
         let message = |kind| {
             let error = examine_with(&options, Blocking::Here, || Err(io::Error::from(kind)))
                 .err()

@@ -7,6 +7,8 @@ use raftgate_base::sandbox::write_advice;
 use raftgate_model::NodeId;
 use thiserror::Error;
 
+use super::level::NewerLevel;
+
 /// An error from opening a data directory.
 #[derive(Debug, Error)]
 pub enum OpenError {
@@ -59,17 +61,12 @@ pub enum OpenError {
         source: io::Error,
     },
     /// The directory was written by a newer version.
-    #[error(
-        "data directory {path}: the cluster is at feature level {found}, but this version \
-         supports up to {known}: run a later version"
-    )]
-    FeatureLevel {
+    #[error("data directory {path}: the cluster is {level}: run a later version")]
+    TooNew {
         /// The data directory.
         path: PathBuf,
-        /// The feature level of the stored state.
-        found: u32,
-        /// The highest feature level that this version supports.
-        known: u32,
+        /// The level of the stored state.
+        level: NewerLevel,
     },
     /// The log or a sidecar file is damaged.
     #[error("data directory {path}: {reason}; {}", replace(*.node_id))]

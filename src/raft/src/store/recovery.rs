@@ -27,12 +27,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::upkeep::Invitation;
 use raftgate_model::{Command, CommandBody, NodeId, Revision, State, StatusChanges, Stored as _};
 use raftgate_observe::Metrics;
 use thiserror::Error;
 
+use super::level::LevelLimit;
 use super::new_cluster::create_cluster;
 use super::open::{Examined, StoreOptions, examine};
 use super::open_error::OpenError;
@@ -178,13 +178,7 @@ impl Survivor {
         {
             return Err(RecoveryError::NoCluster { path: dir });
         }
-        let options = StoreOptions {
-            dir: dir.clone(),
-            node_id,
-            cluster_name: cluster_name.to_owned(),
-            feature_level_max: FEATURE_LEVEL_MAX,
-            metrics: Metrics::new(),
-        };
+        let options = StoreOptions::new(&dir, node_id, cluster_name, Metrics::new());
         let examined = examine(&options)?;
         Survivor::read(dir, examined)
     }
@@ -219,14 +213,8 @@ impl Survivor {
                 committed_revision = applied.state.revision();
             }
         }
-        let level = applied.state.feature_level();
-        if level > FEATURE_LEVEL_MAX {
-            return Err(OpenError::FeatureLevel {
-                path: dir,
-                found: level,
-                known: FEATURE_LEVEL_MAX,
-            }
-            .into());
+        if let Err(level) = LevelLimit::PROGRAM.check(&applied.state) {
+            return Err(OpenError::TooNew { path: dir, level }.into());
         }
         let membership = applied.membership.membership();
         if applied.log_id.is_none() || membership.nodes().next().is_none() {

@@ -22,6 +22,7 @@ use tracing::info;
 use super::blocking::Blocking;
 use super::codec::decode_command;
 use super::failure::Failure;
+use super::level::LevelLimit;
 use super::samples::Samples;
 use super::snapshot::{SnapshotDirectory, SnapshotFile};
 use super::snapshot_trigger::SnapshotTrigger;
@@ -156,7 +157,7 @@ impl Snapshots {
 #[derive(Debug)]
 pub struct StateMachine {
     current: AppliedState,
-    feature_level_max: u32,
+    limit: LevelLimit,
     applied: watch::Sender<AppliedState>,
     states: watch::Sender<State>,
     samples: Samples,
@@ -174,7 +175,7 @@ pub(crate) type Tamper = std::sync::Arc<std::sync::atomic::AtomicBool>;
 impl StateMachine {
     pub(crate) fn new(
         current: AppliedState,
-        feature_level_max: u32,
+        limit: LevelLimit,
         snapshots: Snapshots,
     ) -> StateMachine {
         let applied = watch::Sender::new(current.clone());
@@ -183,7 +184,7 @@ impl StateMachine {
         samples.after_batch(&current);
         StateMachine {
             current,
-            feature_level_max,
+            limit,
             applied,
             states,
             samples,
@@ -226,18 +227,12 @@ impl StateMachine {
         self.brake.clone()
     }
 
-    /// Fails if the cluster's feature level is higher than this version supports.
-    fn check_level(&self, state: &State) -> io::Result<()> {
-        let level = state.feature_level();
-        let known = self.feature_level_max;
-        if level <= known {
-            return Ok(());
-        }
-        let reason = format!(
-            "the cluster is at feature level {level}, but this version supports up to {known}: \
-             run a later version"
-        );
-        Err(io::Error::new(io::ErrorKind::InvalidData, reason))
+    /// Fails if `state` needs a later version.
+    fn check_supported(&self, state: &State) -> io::Result<()> {
+        self.limit.check(state).map_err(|level| {
+            let reason = format!("the cluster is {level}: run a later version");
+            io::Error::new(io::ErrorKind::InvalidData, reason)
+        })
     }
 
     /// Applies an entry. Slow entries are applied on a blocking thread, because the current thread
@@ -294,8 +289,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let outcome = self.apply_entry(entry).await;
-            let outcome =
-                outcome.and_then(|outcome| self.check_level(&self.current.state).map(|()| outcome));
+            let outcome = outcome
+                .and_then(|outcome| self.check_supported(&self.current.state).map(|()| outcome));
             let outcome =
                 outcome.inspect_err(|error| self.snapshots.failure.set(&error.to_string()))?;
             self.samples.after_entry(&self.current);
@@ -332,7 +327,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .blocking(move || directory.install(&expected, &snapshot))
             .await?;
         crash_point("install-kept");
-        self.check_level(&state)
+        self.check_supported(&state)
             .inspect_err(|error| self.snapshots.failure.set(&error.to_string()))?;
         self.snapshots.metrics.raft_snapshots_installed.inc();
         self.snapshots
