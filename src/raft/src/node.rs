@@ -28,7 +28,7 @@ use super::status::{ClusterStatus, MemberLive};
 use super::upkeep::{authority, rotation, voters};
 use crate::controller::Reports;
 use crate::health::{exchange, troubles};
-use crate::membership::{feature_level, join, leader_transfer, requests};
+use crate::membership::{join, leader_transfer, levels, requests};
 use crate::proposals::wait_live;
 use crate::store::AppliedState;
 use crate::{ephemeral, proposals, reports, status};
@@ -64,7 +64,7 @@ impl Node {
             core.spawn(rotation::run(node.clone()));
         }
         core.spawn(writes::run(node.clone()));
-        core.spawn(feature_level::raise_outdated(node.clone()));
+        core.spawn(levels::raise_outdated(node.clone()));
         Ok(node)
     }
 
@@ -241,7 +241,7 @@ impl Node {
                 Ok(Ok(state)) if state.feature_level() == 0 => {
                     // Dry runs and trials check their command against the level of this state.
                     let half_time = started + deadline.saturating_duration_since(started) / 2;
-                    proposals::wait_for_first_level(core, &shared.formation, half_time).await;
+                    levels::wait_for_first(&shared, half_time).await;
                     let later = self.state();
                     return Ok(if later.feature_level() > 0 {
                         later
@@ -472,7 +472,7 @@ impl Node {
         level: u32,
         deadline: Instant,
     ) -> Result<(), MemberError> {
-        feature_level::raise_feature_level(&self.shared(), level, deadline).await
+        levels::raise(&self.shared(), level, deadline).await
     }
 
     /// Returns the Raft core.

@@ -209,7 +209,6 @@ mod tests {
 
     use super::*;
     use crate::tests::{Cluster, SOON, until};
-    use raftgate_model::limits::FEATURE_LEVEL_MAX;
     use raftgate_model::{
         Command, CommandBody, EndpointChanges, Name, Operation, Revision, Timestamp, Transaction,
     };
@@ -267,10 +266,7 @@ mod tests {
     async fn a_raft_node_expires_leases_without_a_server() {
         let cluster = Cluster::start(1).await;
         let node = cluster.node(1);
-        until("the feature level allows registrations", || {
-            node.state().feature_level() == FEATURE_LEVEL_MAX
-        })
-        .await;
+        until("the cluster is set up", || node.state().is_upgraded()).await;
         for command in registrations("5s") {
             node.propose(command, Instant::now() + SOON).await.unwrap();
         }

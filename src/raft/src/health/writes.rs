@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep};
 
 use super::troubles::{Trouble, TroubleKind};
 use crate::ProposeError;
+use crate::membership::levels;
 use crate::node::Node;
 use crate::node_core::Core;
-use crate::proposals;
 
 /// The time without a successful write that is a problem.
 const FAILING_MAX: Duration = Duration::from_secs(10);
@@ -121,7 +121,7 @@ pub(crate) async fn run(node: Node) {
                 && node.read(Instant::now() + timeout).await.is_ok()
             {
                 // The proposal records its own result.
-                let _ = proposals::probe(&shared, Instant::now() + timeout).await;
+                let _ = levels::probe(&shared, Instant::now() + timeout).await;
             }
         }
     };

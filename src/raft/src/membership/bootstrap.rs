@@ -27,11 +27,10 @@ use raftgate_base::pb::peer::peer_client::PeerClient;
 use raftgate_model::NodeId;
 use raftgate_observe::KnownBug;
 use sha2::{Digest as _, Sha256};
-use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use crate::membership::feature_level;
 use crate::membership::formation::Formation;
+use crate::membership::levels;
 use crate::node_core::{Core, Raft};
 use crate::peers::identity::PROTOCOL;
 use crate::peers::transport::{FIRST_CALL_TIMEOUT, RESOLVE_TIMEOUT};
@@ -198,10 +197,6 @@ impl Core {
     }
 }
 
-/// The time limit for a new cluster to agree on its first feature level.
-const FIRST_LEVEL_DEADLINE: Duration = Duration::from_secs(120);
-const FIRST_LEVEL_PAUSE: Duration = Duration::from_millis(20);
-
 /// Polls the members until the cluster ID is known, or returns the reason why the bootstrap cannot
 /// succeed. The caller must sync the identity and then start Raft.
 pub(crate) async fn find_cluster(shared: &Shared) -> Result<ClusterId, String> {
@@ -225,10 +220,7 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<ClusterId, String> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    shared
-        .formation
-        .first_level_due
-        .get_or_init(|| Instant::now() + FIRST_LEVEL_DEADLINE);
+    levels::expect_first(&shared.formation);
     Ok(cluster)
 }
 
@@ -305,29 +297,13 @@ pub(crate) async fn form(shared: &Arc<Shared>, raft: &Raft, cluster: ClusterId) 
             Ok(members) => match raft.initialize(members).await {
                 Ok(()) => {
                     tracing::info!(%cluster, "cluster formed");
-                    return raise_first_level(shared).await;
+                    return levels::raise_first(shared).await;
                 }
                 Err(error) => log_waiting(&mut polls, &error.to_string()),
             },
             Err(reason) => log_waiting(&mut polls, &reason),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Raises a new cluster to the highest feature level that all members support. This is safe because
-/// the cluster has no older version to roll back to.
-async fn raise_first_level(shared: &Arc<Shared>) {
-    let deadline = Instant::now() + FIRST_LEVEL_DEADLINE;
-    loop {
-        match feature_level::raise_to_common_level(shared, deadline).await {
-            Ok(level) => return tracing::info!(level, "set the feature level of the new cluster"),
-            Err(error) if Instant::now() >= deadline => {
-                return tracing::warn!(%error, "could not raise the feature level; run `raftgate cluster \
-                     raise-feature-level`");
-            }
-            Err(_) => tokio::time::sleep(FIRST_LEVEL_PAUSE).await,
-        }
     }
 }
 

@@ -13,9 +13,9 @@ use super::{MEMBER_POLL_TIMEOUT, no_member};
 use crate::error::{MemberError, NotAppliedKind};
 use crate::health::reception::Reception;
 use crate::health::{member_status, stalls};
+use crate::membership::levels;
 use crate::node_core::{Core, Raft};
 use crate::peers::call;
-use crate::proposals;
 use crate::shared::Shared;
 
 /// The maximum lag, in entries, at which a learner counts as caught up. A lag this small may just
@@ -54,7 +54,7 @@ pub(crate) async fn check_voters(
     }
     let before = core.tiers.last_log_index();
     // The acknowledgements decide, whatever the proposal's result.
-    let proposal = proposals::probe(shared, deadline);
+    let proposal = levels::probe(shared, deadline);
     // The stored reports of their disks may be a second old.
     let polls = join_all(
         voters

@@ -19,12 +19,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::ChangeMembers;
 use raftgate_base::pb::peer as pb;
-use raftgate_model::limits::{FEATURE_LEVEL_MIN, UPGRADE_PATHS};
 use raftgate_model::upkeep::Enrolment;
-use raftgate_model::{EPHEMERAL_IDS, NodeId};
+use raftgate_model::{EPHEMERAL_IDS, NodeId, State};
 use tokio::time::Instant;
 
-use super::{Proposed, describe};
+use super::{Proposed, describe, levels};
 use crate::ephemeral::roster::{Change, Roster};
 use crate::error::{MemberError, NotAppliedKind};
 use crate::membership::formation::Formation;
@@ -50,7 +49,7 @@ impl Candidate {
     pub(crate) fn read(
         request: &pb::JoinRequest,
         cluster_name: &str,
-        feature_level: u32,
+        state: &State,
     ) -> Result<Candidate, MemberError> {
         let refused = |reason: String| Err(MemberError::Refused(reason));
         if request.protocol != PROTOCOL {
@@ -65,18 +64,7 @@ impl Candidate {
                 request.cluster_name
             ));
         }
-        if request.feature_level_max < FEATURE_LEVEL_MIN {
-            return refused(format!(
-                "the joining node's version is too old: {UPGRADE_PATHS}"
-            ));
-        }
-        if request.feature_level_max < feature_level {
-            let known = request.feature_level_max;
-            return refused(format!(
-                "the joining node's version supports feature levels up to {known}, but the \
-                 cluster is at level {feature_level}"
-            ));
-        }
+        levels::check_joining(request, state)?;
         if request.peer_address.len().max(request.admin_address.len()) > ADDRESS_BYTES_MAX {
             return refused(format!(
                 "an advertised address is longer than {ADDRESS_BYTES_MAX} bytes"
@@ -192,8 +180,7 @@ pub(crate) async fn admit(
         )));
     }
     proposals::raft_to_propose(core)?;
-    let level = core.states.borrow().feature_level();
-    let candidate = Candidate::read(&request, &core.identity.cluster_name, level)?;
+    let candidate = Candidate::read(&request, &core.identity.cluster_name, &core.state())?;
     let leader = core.leader().ok_or_else(|| later("no leader"))?;
     if leader == core.node_id() {
         let admitted = match is_ephemeral {

@@ -14,12 +14,12 @@
 pub(super) mod bootstrap;
 pub(crate) mod checks;
 pub(super) mod cluster_keys;
-pub(super) mod feature_level;
 pub(crate) mod formation;
 pub(super) mod join;
 pub(super) mod joining;
 pub(crate) mod key_census;
 pub(super) mod leader_transfer;
+pub(super) mod levels;
 pub(crate) mod moving;
 pub(super) mod other_cluster;
 pub(super) mod readmission;

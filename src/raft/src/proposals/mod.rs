@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::errors::ClientWriteError;
-use raftgate_model::limits::{FEATURE_LEVEL_MIN, TRANSACTION_BYTES_MAX};
-use raftgate_model::{Command, CommandBody, Outcome, State, Timestamp};
+use raftgate_model::limits::TRANSACTION_BYTES_MAX;
+use raftgate_model::{Command, CommandBody, Outcome};
 use raftgate_observe::KnownBug;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -26,7 +26,7 @@ use super::node_core::Raft;
 use super::shared::Shared;
 use crate::health::divergence::Divergence;
 use crate::health::writes::WriteWatch;
-use crate::membership::formation::Formation;
+use crate::membership::levels::Requirement;
 use crate::node_core::Core;
 use crate::store::{Proposal, decode_command, encode_command};
 
@@ -38,8 +38,6 @@ const PENDING_MAX: usize = 4096;
 /// The maximum total size of the pending proposals on one node. Each proposal has multiple copies
 /// in memory: in a log entry and in the messages to peers.
 const PENDING_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// How long a command waits for its required feature level once there is a leader.
-const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of bytes that one semaphore permit represents.
 const PERMIT_BYTES: usize = 1024;
 
@@ -101,29 +99,6 @@ impl ProposalLimit {
     }
 }
 
-/// Proposes a raise of the feature level, without asking whether the members support it.
-pub(super) async fn propose_level(
-    shared: &Arc<Shared>,
-    level: u32,
-    deadline: Instant,
-) -> Result<Outcome, ProposeError> {
-    let command = Command {
-        proposed_at: Timestamp::default(),
-        actor: String::new(),
-        body: CommandBody::RaiseFeatureLevel(level),
-    };
-    propose(shared, command, deadline).await
-}
-
-/// Proposes a command that changes nothing, and that even an outdated cluster accepts.
-pub(super) async fn probe(
-    shared: &Arc<Shared>,
-    deadline: Instant,
-) -> Result<Outcome, ProposeError> {
-    let level = shared.core.states.borrow().feature_level();
-    propose_level(shared, level, deadline).await
-}
-
 pub(super) async fn propose(
     shared: &Arc<Shared>,
     command: Command,
@@ -165,7 +140,7 @@ async fn propose_until(
     deadline: Instant,
 ) -> Result<Outcome, ProposeError> {
     let repeatable = command.body.is_repeatable() || KnownBug::BlindRetry.is_on();
-    let level = needed_level(&command.body);
+    let requirement = Requirement::of(&command.body);
     let bytes = encode_command(&command)
         .map_err(|error| not_applied(NotAppliedKind::Busy, format!("not encodable: {error}")))?;
     drop(command);
@@ -177,7 +152,7 @@ async fn propose_until(
     }
     let mut unknown_outcome = None;
     loop {
-        let error = match propose_once(shared, &bytes, level, deadline).await {
+        let error = match propose_once(shared, &bytes, requirement, deadline).await {
             Ok(outcome) => return Ok(outcome),
             Err(error) => error,
         };
@@ -202,7 +177,7 @@ async fn propose_until(
 async fn propose_once(
     shared: &Arc<Shared>,
     bytes: &Bytes,
-    level: Option<u32>,
+    requirement: Requirement,
     deadline: Instant,
 ) -> Result<Outcome, ProposeError> {
     let core = &shared.core;
@@ -210,70 +185,12 @@ async fn propose_once(
     let Some(leader) = core.leader() else {
         return Err(not_applied(NotAppliedKind::NoLeader, "no leader"));
     };
-    check_level(core, &shared.formation, level, deadline).await?;
+    requirement.check(shared, deadline).await?;
     batches::outcome(
         core,
         batches::enqueue(shared, leader, bytes.clone(), deadline)?,
     )
     .await
-}
-
-/// Returns the feature level that a command needs, or `None` for a raise, which is always allowed.
-fn needed_level(body: &CommandBody) -> Option<u32> {
-    let is_raise = matches!(body, CommandBody::RaiseFeatureLevel(_));
-    (!is_raise).then(|| body.feature_level())
-}
-
-/// Returns the reason why a cluster in `state` refuses a command that needs the level `needed`.
-fn level_refusal(state: &State, needed: u32) -> Option<String> {
-    let present = state.feature_level();
-    if state.is_outdated() {
-        return Some(format!(
-            "the cluster is at feature level {present}, and accepts no writes below \
-             {FEATURE_LEVEL_MIN}; `raftgate status` shows what prevents the raise"
-        ));
-    }
-    CommandBody::refusal(needed, present)
-}
-
-/// Refuses a command that needs a higher feature level than the cluster has. It waits briefly
-/// first, because this node may not have applied a recent raise.
-async fn check_level(
-    core: &Core,
-    formation: &Formation,
-    needed: Option<u32>,
-    deadline: Instant,
-) -> Result<(), ProposeError> {
-    let refusal = |state: &State| level_refusal(state, needed?);
-    if refusal(&core.states.borrow()).is_none() {
-        return Ok(());
-    }
-    let mut states = core.states.clone();
-    wait_for_first_level(core, formation, deadline).await;
-    let is_reached = states.wait_for(|state| refusal(state).is_none());
-    // The wait ends on a timeout or when the node stops. The level is checked below in either
-    // case.
-    let _ = tokio::time::timeout_at(
-        deadline.min(Instant::now() + core.timing.for_commit(FEATURE_LEVEL_TIMEOUT)),
-        is_reached,
-    )
-    .await;
-    let reason = refusal(&states.borrow());
-    match reason {
-        Some(reason) => Err(not_applied(NotAppliedKind::Unsupported, reason)),
-        None => Ok(()),
-    }
-}
-
-/// Waits until a new cluster has a feature level, which comes several round trips after its
-/// first leader.
-pub(super) async fn wait_for_first_level(core: &Core, formation: &Formation, deadline: Instant) {
-    if let Some(&due) = formation.first_level_due.get() {
-        let mut states = core.states.clone();
-        let is_set = states.wait_for(|state| state.feature_level() > 0);
-        let is_set = core.stopping.run_until_cancelled(is_set);
-        let _ = tokio::time::timeout_at(deadline.min(due), is_set).await;
-    }
 }
 
 pub(super) fn raft_to_propose(core: &Core) -> Result<Raft, ProposeError> {
@@ -320,7 +237,7 @@ pub(super) async fn propose_for_peer(
         let body = decode_command(&command)
             .map_err(|error| not_applied(NotAppliedKind::Unsupported, error.to_string()))?
             .body;
-        check_level(core, &shared.formation, needed_level(&body), deadline).await?;
+        Requirement::of(&body).check(shared, deadline).await?;
         batches::enqueue(shared, core.node_id(), command, deadline)
     };
     let mut tickets = Vec::with_capacity(commands.len());

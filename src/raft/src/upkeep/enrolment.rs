@@ -16,7 +16,6 @@ use raftgate_identity::tls::enrolment::{self, EnrolmentRequest, EnrolmentRespons
 use raftgate_identity::tls::{
     Accepted, HandshakeError, HandshakeLimit, HandshakePermit, InvitationCode, Subject,
 };
-use raftgate_model::limits::FEATURE_LEVEL_MIN;
 use raftgate_model::upkeep::{Enrolment, Invitation, Rotation};
 use raftgate_model::{Digest, NodeId, State, Stored as _};
 use raftgate_observe::LogThrottle;
@@ -29,6 +28,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::Event;
 use crate::error::{MemberError, NotAppliedKind};
 use crate::health::reception;
+use crate::membership::levels;
 use crate::membership::{MemberChange, requests};
 use crate::node_core::Core;
 use crate::peers::port::Applicants;
@@ -202,13 +202,7 @@ async fn enrol(
     let core = &shared.core;
     let state = core.state();
     usable(&state, &invitation, application.key())?;
-    if application.feature_level_max < state.feature_level().max(FEATURE_LEVEL_MIN) {
-        return Err(MemberError::Refused(format!(
-            "this program is too old for the cluster's feature level {}; install the version of \
-             the other nodes",
-            state.feature_level()
-        )));
-    }
+    levels::check_invited(application, &state)?;
     let skew = application.time.0.abs_diff(clock::now().0);
     if skew > CLOCK_MILLIS_MAX {
         return Err(MemberError::Refused(format!(
