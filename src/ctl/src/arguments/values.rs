@@ -64,7 +64,7 @@ pub fn header(text: &str) -> Result<(String, String), String> {
 const DURATION_EXPECTED: &str =
     "expected a number with the unit ms, s, m, h or d, such as 30s or 1h30m";
 
-/// Converts a duration to a spelling that nodes of every version accept.
+/// Converts a duration to the spelling that is stored.
 pub(crate) fn stored_duration(text: &str) -> Result<String, String> {
     if parse_duration(text).is_ok() {
         return Ok(text.to_owned());

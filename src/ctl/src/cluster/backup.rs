@@ -44,7 +44,7 @@ pub(crate) async fn run(client: &Client, file: &Path, local: bool) -> anyhow::Re
 }
 
 /// Returns the plurals of the kinds whose first resources have an encrypted secret. A kind is
-/// omitted if its query fails, as it may on an older node.
+/// omitted if its query fails, because the backup itself has succeeded.
 async fn kinds_with_encrypted_secrets(client: &Client) -> Vec<&'static str> {
     let mut plurals = Vec::new();
     for kind in Kind::ALL {

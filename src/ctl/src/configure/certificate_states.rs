@@ -4,7 +4,6 @@ use raftgate_api::{CertificateState, CertificateStates};
 use raftgate_model::kinds::columns::joined;
 
 use crate::client::Client;
-use crate::configure::stored::find_at;
 use crate::output::print::{WARN, out, styled, table};
 
 const HEADINGS: [&str; 8] = [
@@ -19,7 +18,7 @@ const HEADINGS: [&str; 8] = [
 ];
 
 /// Prints all certificates, or the one with this name or route's host. Returns false if there is
-/// nothing to print, or if the node's version does not report states.
+/// nothing to print.
 pub(crate) async fn print_states(
     client: &Client,
     name: Option<&str>,
@@ -27,11 +26,10 @@ pub(crate) async fn print_states(
 ) -> anyhow::Result<bool> {
     let consistency = if local { "?consistency=local" } else { "" };
     let path = format!("/v1/certificate-states{consistency}");
-    let states: Option<CertificateStates> = find_at(client, &path).await?;
     let CertificateStates {
         mut items,
         accounts,
-    } = states.unwrap_or_default();
+    } = client.get(&path).await?;
     if let Some(name) = name {
         items.retain(|it| it.name == name || (it.revision.is_none() && it.hosts == [name]));
     }

@@ -46,7 +46,7 @@ pub(crate) async fn status(
 /// Prints the hosts that have a certificate, or should have one.
 pub(crate) async fn print_hosts(client: &Client, hosts: &[String]) -> Result<(), CallError> {
     for host in hosts.iter().take(HOSTS_MAX) {
-        // An older node lacks the call.
+        // The response is 404 for a host that the client may not see.
         let domain: Option<Domain> = super::stored::find_at(client, &path(host)).await?;
         domain
             .iter()

@@ -154,7 +154,7 @@ fn print_live(response: &RegistrationResult, has_waited: bool) -> anyhow::Result
 }
 
 /// Prints the node's view of a service's endpoints. Returns false if the node does not serve the
-/// service yet or is too old to list endpoints.
+/// service yet.
 pub(crate) async fn print_endpoints(client: &Client, name: &str) -> anyhow::Result<bool> {
     let path = format!("/v1/services/{}/endpoints?nodes=all", segment(name));
     let Some(views) = find_at::<EndpointViews>(client, &path).await? else {
@@ -285,8 +285,7 @@ fn row(endpoint: &Endpoint, views: &EndpointViews) -> Vec<String> {
             "registered as {}",
             joined(endpoint.ids.as_deref().unwrap_or_default())
         ),
-        // Older nodes omit the origin.
-        "" | "Spec" => "spec".to_owned(),
+        "Spec" => "spec".to_owned(),
         registry if endpoint.reserve => format!("registry {registry} (held) as a reserve"),
         registry if endpoint.held => format!("registry {registry} (held)"),
         registry => format!("registry {registry}"),

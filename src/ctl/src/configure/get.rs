@@ -13,7 +13,7 @@ use crate::configure::certificate_states::print_states;
 use crate::configure::endpoint::print_endpoints;
 use crate::configure::ports::print_ports;
 use crate::configure::registries::print_registries;
-use crate::configure::stored::{find_at, segment};
+use crate::configure::stored::segment;
 use crate::output::pages::Pages;
 use crate::output::print::{
     STRONG, ignore_broken_pipe, or_dash, out, print_or_parse, styled, table,
@@ -94,12 +94,13 @@ pub(crate) async fn get(
     }
 }
 
-/// Returns a text such as `2/3` for each service. A node of an older version provides none.
+/// Returns a text such as `2/3` for each service.
 async fn service_health(client: &Client) -> anyhow::Result<HashMap<String, String>> {
     let first = "/v1/search?kind=Service&limit=1000&consistency=local";
     let mut path = first.to_owned();
     let mut cells = HashMap::new();
-    while let Some(page) = find_at::<Page<SearchHit>>(client, &path).await? {
+    loop {
+        let page: Page<SearchHit> = client.get(&path).await?;
         cells.extend(page.items.into_iter().filter_map(|hit| {
             let health = hit.health?;
             Some((hit.name, format!("{}/{}", health.healthy, health.endpoints)))

@@ -5,7 +5,6 @@ use raftgate_api::{FileListener, Ports};
 use raftgate_model::Revision;
 
 use crate::client::Client;
-use crate::configure::stored::find_at;
 use crate::output::print::{GOOD, WARN, out, styled};
 
 /// Prints the failures of all listeners, or only of `wanted` if it is given. A node that has
@@ -16,9 +15,7 @@ pub(crate) async fn print_ports(
     wanted: Option<&str>,
     newest: Revision,
 ) -> anyhow::Result<()> {
-    let Some(Ports { nodes, missing, .. }) = find_at(client, "/v1/ports").await? else {
-        return Ok(());
-    };
+    let Ports { nodes, missing, .. } = client.get("/v1/ports").await?;
     let mut lines = Vec::new();
     for node in &nodes {
         let failures = node

@@ -4,19 +4,15 @@ use raftgate_api::{Registries, Registry};
 use raftgate_model::kinds::columns::joined;
 
 use crate::client::Client;
-use crate::configure::stored::find_at;
 use crate::observe::printable;
 use crate::output::print::{WARN, out, styled, table};
 
 /// Prints the leader's view of all registries, or only of `wanted` if it is given.
 pub(crate) async fn print_registries(client: &Client, wanted: Option<&str>) -> anyhow::Result<()> {
-    let Some(Registries {
+    let Registries {
         node_id,
         mut registries,
-    }) = find_at(client, "/v1/registries").await?
-    else {
-        return Ok(());
-    };
+    } = client.get("/v1/registries").await?;
     let Some(node_id) = node_id else {
         out(styled(
             WARN,

@@ -40,9 +40,8 @@ pub(crate) async fn purge(client: &Client, command: &CacheCommand) -> anyhow::Re
         route: route.clone(),
         url: url.clone(),
         prefix: prefix.clone(),
-        // An older node knows only `tag`.
-        tag: tag.first().filter(|_| tag.len() == 1).cloned(),
-        tags: (tag.len() > 1).then(|| tag.clone()),
+        tag: None,
+        tags: (!tag.is_empty()).then(|| tag.clone()),
     };
     send(
         client,

@@ -64,12 +64,7 @@ async fn print_absence(client: &Client, arguments: &RequestArguments, found: &Ke
 }
 
 fn status(request: &KeptRequest) -> String {
-    // An older node sends no counted status.
-    or_dash(
-        [request.counted_status, request.status]
-            .into_iter()
-            .find(|status| *status > 0),
-    )
+    or_dash(Some(request.counted_status).filter(|status| *status > 0))
 }
 
 fn target(request: &KeptRequest) -> String {

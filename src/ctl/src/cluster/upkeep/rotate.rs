@@ -24,7 +24,7 @@ pub(super) async fn begin(
     yes: bool,
 ) -> anyhow::Result<()> {
     let (ephemeral, permanent) = members(client).await?;
-    let before = current(client).await?;
+    let before: Rotation = client.get(PATH).await?;
     if !before.has_transition {
         warning(
             "the old CA cannot vouch for a successor, so clients such as curl and Prometheus fail \
@@ -83,7 +83,7 @@ pub(super) async fn finish(
     connection: &Connection,
     yes: bool,
 ) -> anyhow::Result<()> {
-    let before = current(client).await?;
+    let before: Rotation = client.get(PATH).await?;
     if before.has_key_file {
         warning(
             "a rotation does not replace `secrets.key_file`; change that key first, or a removed \
@@ -141,17 +141,6 @@ pub(super) async fn finish(
         secrets.format("\n  ")
     ));
     Ok(())
-}
-
-/// Returns the state of the rotation, unless the node's version would not complete one.
-async fn current(client: &Client) -> anyhow::Result<Rotation> {
-    let rotation: Rotation = client.get(PATH).await?;
-    ensure!(
-        rotation.unrotated_secrets.is_some(),
-        "this node's version would keep the members' private keys in a rotation, so nothing was \
-         changed; upgrade all members first"
-    );
-    Ok(rotation)
 }
 
 /// Returns the ephemeral and the permanent members.

@@ -5,7 +5,6 @@ use std::iter;
 
 use anyhow::bail;
 use raftgate_api::{Change, MemberLive, OperationCounts, ResourceResult, WriteResult};
-use raftgate_model::Revision;
 
 use crate::arguments::ApplyArguments;
 use crate::output::findings::print_findings;
@@ -70,7 +69,6 @@ fn lines(response: &WriteResult, lines_max: usize) -> Vec<String> {
         ref results,
         ..
     } = *response;
-    let word = |result| word(result, changed.then_some(revision));
     // Unchanged resources of a full configuration are only counted, not listed in `results`.
     let unchanged = response.unchanged.unwrap_or(0);
     let mut lines: Vec<String> = if results.len() > lines_max {
@@ -117,15 +115,10 @@ fn lines(response: &WriteResult, lines_max: usize) -> Vec<String> {
     lines
 }
 
-/// Returns the word that describes how a write affected a resource. `new_revision` is the revision
-/// that the write created, if any.
-fn word(result: &ResourceResult, new_revision: Option<Revision>) -> &str {
+/// Returns the word that describes how a write affected a resource.
+fn word(result: &ResourceResult) -> &str {
     match result.change.as_str() {
         "updated" => "changed",
-        // Older nodes omit `change`, so a delete cannot be distinguished from an update.
-        "" if result.created => "created",
-        "" if new_revision == Some(result.revision) => "changed",
-        "" => "unchanged",
         change => change,
     }
 }
@@ -235,20 +228,12 @@ mod tests {
 
     #[test]
     fn responses_of_any_size_are_printed() {
-        let result = |name, revision, created| {
-            json!({"kind": "Route", "name": name,
-            "revision": revision, "created": created})
-        };
         let changed = |name, change| {
             json!({"kind": "Route", "name": name, "revision": 7,
             "created": false, "change": change})
         };
         let change = json!({"kind": "Route", "name": "a", "change": "created"});
         for (response, expected) in [
-            (
-                json!({"revision": 7, "results": [result("a", 7, true), result("b", 7, false), result("c", 3, false)]}),
-                "Route a created\nRoute b changed\nRoute c unchanged\nrevision 7",
-            ),
             (
                 json!({"revision": 7,
                     "results": [changed("a", "deleted"), changed("b", "updated"), changed("c", "unchanged")]}),
@@ -275,7 +260,7 @@ mod tests {
                 "12000 resources written, 3 deleted, 5 unchanged\nrevision 8",
             ),
             (
-                json!({"revision": 7, "results": [result("a", 7, true)], "unchanged": 2}),
+                json!({"revision": 7, "results": [changed("a", "created")], "unchanged": 2}),
                 "Route a created\n2 resources unchanged\nrevision 7",
             ),
             (
@@ -300,9 +285,13 @@ mod tests {
 
     #[test]
     fn many_resources_are_counted() {
-        let result = |number| {
-            json!({"kind": "Route", "name": format!("r{number}"),
-            "revision": 7 - number % 3, "created": number == 3})
+        let result = |number: usize| {
+            let change = match number {
+                3 => "created",
+                _ if number.is_multiple_of(3) => "updated",
+                _ => "unchanged",
+            };
+            json!({"kind": "Route", "name": format!("r{number}"), "change": change})
         };
         let response = |count: usize| json!({"revision": 7, "results": (0..count).map(result).collect::<Vec<_>>()});
         assert_eq!(lines(&response(LINES_MAX), LINES_MAX).len(), LINES_MAX + 1);

@@ -58,12 +58,9 @@ where
                 let handler = handler.clone();
                 async move {
                     let response = if target.contains("impact=") {
-                        // Like an older node, this server predicts nothing.
+                        // The prediction fails, so that the handler receives only the other calls.
                         whole(request.into_body()).await;
-                        Some((
-                            StatusCode::BAD_REQUEST,
-                            json!({"detail": "unknown query parameter impact"}),
-                        ))
+                        Some((StatusCode::BAD_REQUEST, json!({"detail": "no prediction"})))
                     } else {
                         handler(target, request.into_body()).await
                     };

@@ -214,11 +214,7 @@ async fn risks_of_replacing(
             "this replaces all {count} endpoints of Service {name}; to keep them, use --to {name}"
         )
     }));
-    let users: Vec<String> = match client.get(&format!("/v1/services/{name}/users")).await {
-        // An older node lacks the call.
-        Err(CallError::Refused(problem)) if problem.status == 404 => Vec::new(),
-        result => result.map(|users: Users| users.items)?,
-    };
+    let Users { items: users } = client.get(&format!("/v1/services/{name}/users")).await?;
     let others: Vec<_> = users
         .iter()
         .filter(|user| **user != format!("Route {name:?}"))
