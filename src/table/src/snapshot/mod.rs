@@ -98,8 +98,7 @@ pub struct Snapshot {
     /// The total number of regular expressions in all routes.
     pattern_count: usize,
     pub(super) teams: Arc<Teams>,
-
-    feature_level: u32,
+    is_upgraded: bool,
     published_at: OnceLock<SystemTime>,
     pub(super) trial_tables: Vec<TrialTable>,
     /// The trial whose table this is.
@@ -160,8 +159,7 @@ impl Snapshot {
             bound: OrdMap::new(),
             pattern_count: 0,
             teams: Arc::default(),
-
-            feature_level: 0,
+            is_upgraded: false,
             published_at: OnceLock::new(),
             trial_tables: Vec::new(),
             trial: None,
@@ -335,9 +333,9 @@ impl Snapshot {
             .filter_map(|name| self.service(name))
     }
 
-    /// Returns the feature level of the source state.
-    pub fn feature_level(&self) -> u32 {
-        self.feature_level
+    /// Returns true if the upgrade of the cluster was complete in the source state.
+    pub fn is_upgraded(&self) -> bool {
+        self.is_upgraded
     }
 
     /// Returns all services in arbitrary order.
