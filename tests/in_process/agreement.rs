@@ -7,7 +7,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method};
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::spec::{PathMatchType, RouteMatch, RouteSpec, canonical, parse_route};
 use raftgate_model::{
     Command, CommandBody, Kind, Name, Operation, Outcome, Precondition, ResourceKey, Revision,
@@ -86,7 +85,7 @@ fn open(dir: &std::path::Path, node_id: u64) -> Opened {
         dir: dir.to_path_buf(),
         node_id: Some(node_id),
         cluster_name,
-        feature_level_max: FEATURE_LEVEL_MAX,
+        limit: raftgate_raft::store::LevelLimit::PROGRAM,
         metrics: Metrics::new(),
     })
     .unwrap()

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::stream;
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{NodeId, Revision};
 use raftgate_observe::{Metrics, SchedulingGap};
 use raftgate_proxy::Publisher;
@@ -90,7 +89,7 @@ pub(crate) async fn run(context: Arc<NodeContext>) -> turmoil::Result {
         dir: context.directory.clone(),
         node_id: Some(context.id),
         cluster_name: "simulation".to_owned(),
-        feature_level_max: FEATURE_LEVEL_MAX,
+        limit: raftgate_raft::store::LevelLimit::PROGRAM,
         metrics: metrics.clone(),
     };
     let simulated = Simulated {

@@ -172,7 +172,6 @@ impl Task {
             stop,
             ended,
             thread,
-            is_detached: false,
         })
     }
 }
@@ -205,7 +204,6 @@ pub struct Running {
     stop: CancellationToken,
     ended: CancellationToken,
     thread: Option<JoinHandle<()>>,
-    is_detached: bool,
 }
 
 impl Running {
@@ -219,19 +217,12 @@ impl Running {
         self.stop.cancel();
         self.ended.cancelled().await;
     }
-
-    /// Lets the task run until it returns, or until its runtime ends.
-    pub fn detach(mut self) {
-        self.is_detached = true;
-    }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        if !self.is_detached {
-            self.stop.cancel();
-            // The thread has caught and reported any panic of its work.
-            let _ = self.thread.take().map(JoinHandle::join);
-        }
+        self.stop.cancel();
+        // The thread has caught and reported any panic of its work.
+        let _ = self.thread.take().map(JoinHandle::join);
     }
 }

@@ -9,7 +9,6 @@ use super::history::Rewrite;
 use super::ids::{Revision, Timestamp};
 use super::limits::LEVEL_OF_0_8;
 use super::resource::{Name, ResourceKey};
-use super::spec;
 use super::staging::{Activation, Chunk, UploadId};
 use super::status::StatusChanges;
 
@@ -95,6 +94,11 @@ pub enum CommandBody {
 }
 
 impl CommandBody {
+    /// Returns the command that enables all features of this version.
+    pub fn enable_all_features() -> CommandBody {
+        CommandBody::RaiseFeatureLevel(crate::limits::FEATURE_LEVEL_MAX)
+    }
+
     /// Returns an error message if a cluster at feature level `present` cannot accept this command
     /// yet.
     pub fn refused_at(&self, present: u32) -> Option<String> {
@@ -263,7 +267,7 @@ impl Operation {
     fn feature_level(&self) -> u32 {
         match self {
             Operation::Put { key, spec } | Operation::Restore { key, spec, .. } => {
-                spec::feature_level(key.kind, spec)
+                crate::schema::walk::feature_level(key.kind, spec)
             }
             Operation::Delete { key } => key.kind.info().since,
         }

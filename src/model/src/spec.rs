@@ -85,4 +85,4 @@ pub use super::schema::host::hostname_or_wildcard;
 pub use super::schema::report::{FieldError, Parsed};
 pub use super::schema::secret::{SealedSecret, Secret};
 pub use super::schema::size::parse_size;
-pub use super::schema::walk::{feature_level, redact};
+pub use super::schema::walk::redact;

@@ -40,7 +40,7 @@ pub enum NotAppliedKind {
     Stopping,
     /// The cluster removed this node.
     Removed,
-    /// The cluster's feature level or the leader's version does not support the command.
+    /// The cluster or its leader must be upgraded before it supports the command.
     Unsupported,
 }
 

@@ -15,7 +15,7 @@
 //! |---|---|
 //! | `proposals` | batching of commands to the leader; linearizable reads; `wait=live` |
 //! | `election` | the election timer and the pre-vote; timeouts that adapt to slow machines |
-//! | `membership` | bootstrap, joining, promotion, moves and removal; old disks; leader transfer; feature level |
+//! | `membership` | bootstrap, joining, promotion, moves and removal; old disks; leader transfer; upgrades |
 //! | `ephemeral` | nodes that come and go: their admission and removal, and joining again |
 //! | `upkeep` | invitations, automatic voters, and the CA's key and its rotation |
 //! | `health` | member status and troubles, clocks, digest comparison, snapshots and log compaction |

@@ -238,18 +238,10 @@ impl Node {
             }
             match tokio::time::timeout_at(deadline, self.read_once()).await {
                 Err(_) => break,
-                Ok(Ok(state)) if state.feature_level() == 0 => {
-                    // Dry runs and trials check their command against the level of this state.
+                Ok(Ok(state)) => {
                     let half_time = started + deadline.saturating_duration_since(started) / 2;
-                    levels::wait_for_first(&shared, half_time).await;
-                    let later = self.state();
-                    return Ok(if later.feature_level() > 0 {
-                        later
-                    } else {
-                        state
-                    });
+                    return Ok(levels::or_first(&shared, state, half_time).await);
                 }
-                Ok(Ok(state)) => return Ok(state),
                 Ok(Err(cause)) => reason = Some(cause),
             }
             if !core.pause(deadline).await {
@@ -460,19 +452,6 @@ impl Node {
         deadline: Instant,
     ) -> Result<(), MemberError> {
         requests::move_member(&self.shared(), id, peer_address, deadline).await
-    }
-
-    /// Raises the feature level to `level` if every member supports it.
-    ///
-    /// # Errors
-    ///
-    /// The [`MemberError`] says whether the level may have been raised.
-    pub async fn raise_feature_level(
-        &self,
-        level: u32,
-        deadline: Instant,
-    ) -> Result<(), MemberError> {
-        levels::raise(&self.shared(), level, deadline).await
     }
 
     /// Returns the Raft core.

@@ -8,7 +8,6 @@ use raftgate_config::NodeConfig;
 use raftgate_ctl::arguments::CreateArguments;
 use raftgate_identity::secrets::new_token;
 use raftgate_model::access::{AccessChange, Token, sha256};
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::upkeep::VoterGoal;
 use raftgate_model::{Command, CommandBody, Name, StatusChanges, Stored as _};
 use raftgate_raft::store::Backup;
@@ -29,7 +28,7 @@ pub(crate) fn found(
     let goal = VoterGoal::read(backup.state().status(), "").unwrap_or_default();
     invitation.documents.push(goal.put(""));
     let mut commands = vec![
-        CommandBody::RaiseFeatureLevel(FEATURE_LEVEL_MAX),
+        CommandBody::enable_all_features(),
         CommandBody::ChangeStatus(invitation),
     ];
     if !backup.state().access().is_initialized() {

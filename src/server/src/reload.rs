@@ -14,7 +14,6 @@ use std::time::{Instant, SystemTime};
 
 use raftgate_config::{ConfigError, Key, ListenerConfig, NodeConfig};
 use raftgate_model::Timestamp;
-use raftgate_observe::Metrics;
 use raftgate_observe::RequestRecords;
 use raftgate_proxy::BoundListener;
 use raftgate_table::samples::Shapes;

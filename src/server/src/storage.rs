@@ -8,7 +8,6 @@ use futures_util::FutureExt as _;
 use raftgate_config::NodeConfig;
 use raftgate_identity::tls::PeerTls;
 use raftgate_model::NodeId;
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_observe::Metrics;
 use raftgate_raft::store::{self, DirectoryLock, IdentityFile, OpenError, Opened, StoreOptions};
 use raftgate_raft::{Ephemeral, Replacement, ReplacementError, Transport};
@@ -69,13 +68,12 @@ impl Storage {
             // The previous store may still have background work, which must not find its path.
             dir.push(uuid::Uuid::new_v4().to_string());
         }
-        store::open(StoreOptions {
-            dir,
+        store::open(StoreOptions::new(
+            &dir,
             node_id,
-            cluster_name: self.cluster_name.clone(),
-            feature_level_max: FEATURE_LEVEL_MAX,
-            metrics: self.metrics.clone(),
-        })
+            &self.cluster_name,
+            self.metrics.clone(),
+        ))
     }
 
     /// Returns the source of new stores and transports, if this node is ephemeral.

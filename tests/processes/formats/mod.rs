@@ -39,7 +39,7 @@ mod level_52;
 use std::fs;
 use std::path::Path;
 
-use raftgate_model::limits::{FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN};
+use raftgate_model::limits::FEATURE_LEVEL_MIN;
 use raftgate_raft::store::{self, StoreOptions};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -73,7 +73,7 @@ async fn check_replay(fixture: &str) {
         dir: cluster.nodes[0].data_dir(),
         node_id: None,
         cluster_name: "fixture".to_owned(),
-        feature_level_max: FEATURE_LEVEL_MAX,
+        limit: raftgate_raft::store::LevelLimit::PROGRAM,
         metrics: raftgate_observe::Metrics::new(),
     })
     .unwrap();

@@ -1,7 +1,7 @@
 //! Tests that a finished rotation leaves nothing that a retired encryption key could decrypt.
 
 use raftgate_model::acme::AcmeAccount;
-use raftgate_model::limits::{FEATURE_LEVEL_MAX, LEVEL_OF_0_8};
+use raftgate_model::limits::LEVEL_OF_0_8;
 use raftgate_model::{Command, CommandBody, State, StatusChanges, Stored as _, Timestamp};
 use raftgate_raft::store::{self, Payload, StoreOptions};
 use raftgate_table::acme::{open_copies, secret_location};
@@ -22,7 +22,7 @@ pub(crate) async fn stored_with(keys: &[String], cluster: &str, data_dir: &Path)
         dir: data_dir.to_owned(),
         node_id: None,
         cluster_name: cluster.to_owned(),
-        feature_level_max: FEATURE_LEVEL_MAX,
+        limit: raftgate_raft::store::LevelLimit::PROGRAM,
         metrics: raftgate_observe::Metrics::new(),
     })
     .unwrap();

@@ -94,7 +94,7 @@ pub(crate) async fn probes(Admitted(shared, call): Admitted) -> Reply {
             .partition(|witness| witness.headers.keys().any(Subject::is_computed));
         let items = found.into_iter().map(|witness| {
             let query = witness.query.unwrap_or_default();
-            let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+            let pairs = raftgate_model::query::pairs(&query);
             let headers = witness.headers.iter().map(|(name, value)| {
                 (
                     name.to_string(),

@@ -17,7 +17,7 @@ use raftgate_admission::{Sealer, document};
 use raftgate_checks::{Effect, Written};
 use raftgate_identity::secrets::Keyring;
 use raftgate_model::schema::json::spec_schema;
-use raftgate_model::spec::feature_level;
+use raftgate_model::schema::walk::feature_level;
 use raftgate_model::{Kind, Name, ResourceKey, State};
 use regex::Regex;
 use serde_json::{Value, json};

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use raftgate_config::RenewalConfig;
 use raftgate_identity::tls::{Authority, PeerFiles, PeerTls, Signer, Subject};
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::spec::SESSION_KEY;
 use raftgate_raft::store::{self, StoreOptions};
 use raftgate_raft::{Node, NodeOptions, Transport};
@@ -51,7 +50,7 @@ async fn start_signing_node(dir: &std::path::Path, live: &raftgate_table::Live) 
         dir: dir.join("data"),
         node_id: Some(1),
         cluster_name: "c".into(),
-        feature_level_max: FEATURE_LEVEL_MAX,
+        limit: raftgate_raft::store::LevelLimit::PROGRAM,
         metrics: metrics.clone(),
     };
     let node = Node::start(NodeOptions {

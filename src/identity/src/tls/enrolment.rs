@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use raftgate_base::key_exchange::FirstShare;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{Digest, NodeId, Timestamp};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::verify_tls13_signature;
@@ -50,6 +51,24 @@ pub struct EnrolmentRequest {
 }
 
 impl EnrolmentRequest {
+    /// Returns the request of this program on a machine whose clock shows `time`.
+    pub fn new(
+        secret: [u8; 16],
+        public_key: Vec<u8>,
+        peer_address: String,
+        hosts: Vec<String>,
+        time: Timestamp,
+    ) -> EnrolmentRequest {
+        EnrolmentRequest {
+            secret,
+            public_key,
+            peer_address,
+            hosts,
+            feature_level_max: FEATURE_LEVEL_MAX,
+            time,
+        }
+    }
+
     /// Returns the hash of the public key. The machine sends it to all who connect to its peer address.
     pub fn key(&self) -> Digest {
         Digest::of_parts([&self.public_key[..]])

@@ -74,7 +74,7 @@ impl Leader {
             dir: directory.path().join("data"),
             node_id: Some(1),
             cluster_name: "test".to_owned(),
-            feature_level_max: FEATURE_LEVEL_MAX,
+            limit: raftgate_raft::store::LevelLimit::PROGRAM,
             metrics: metrics.clone(),
         };
         let opened = tokio::task::spawn_blocking(|| store::open(options)).await;

@@ -68,6 +68,18 @@ pub(super) struct Effect {
 }
 
 impl State {
+    /// Returns true if a backup of `other` would restore the same as one of this state. Ignores the version of
+    /// the status, which the record of each backup raises.
+    pub fn has_same_content(&self, other: &State) -> bool {
+        self.revision() == other.revision()
+            && self.feature_level == other.feature_level
+            && self.status().under("").eq(other.status().under(""))
+            && self
+                .access()
+                .accounts_after(None)
+                .eq(other.access().accounts_after(None))
+    }
+
     /// Returns the number of transactions that changed something.
     pub fn revision(&self) -> Revision {
         self.revision

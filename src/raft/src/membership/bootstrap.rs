@@ -220,7 +220,7 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<ClusterId, String> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    levels::expect_first(&shared.formation);
+    shared.formation.first_level.expect();
     Ok(cluster)
 }
 

@@ -1,15 +1,14 @@
 //! The state with which a node forms a new cluster, or finds the one to join.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 
 use bytes::Bytes;
 use raftgate_model::NodeId;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use super::bootstrap::members_hash;
 use super::join::JoinTarget;
+use super::levels::FirstLevel;
 use crate::health::troubles::Trouble;
 use crate::options::NodeOptions;
 use crate::store::ClusterId;
@@ -20,9 +19,7 @@ pub(crate) struct Formation {
     pub(crate) initial_members: BTreeMap<NodeId, String>,
     /// The hash of the cluster name and the initial members.
     pub(super) members_hash: Bytes,
-    /// The time by which the cluster should have its first feature level, if this process has
-    /// helped to form it.
-    pub(crate) first_level_due: OnceLock<Instant>,
+    pub(crate) first_level: FirstLevel,
     /// The member to contact in order to join a cluster.
     pub(super) join_target: watch::Sender<Option<JoinTarget>>,
     /// The only cluster that this node may join, if it has been a member before.
@@ -42,7 +39,7 @@ impl Formation {
         Formation {
             initial_members: options.initial_members.clone(),
             members_hash: members_hash(&options.cluster_name, &options.initial_members),
-            first_level_due: OnceLock::new(),
+            first_level: FirstLevel::default(),
             join_target: watch::Sender::new(join_target),
             former_cluster,
             failed: watch::Sender::default(),

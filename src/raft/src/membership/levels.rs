@@ -5,7 +5,7 @@
 //! [`FEATURE_LEVEL_MIN`] refuses writes, and raises itself to that level. A command's [`Requirement`]
 //! is checked before it is proposed, and a node's level before it joins.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use raftgate_base::pb::peer::JoinRequest;
@@ -15,7 +15,6 @@ use raftgate_model::{Command, CommandBody, EPHEMERAL_IDS, NodeId, Outcome, State
 use tokio::time::Instant;
 
 use super::MEMBER_POLL_TIMEOUT;
-use super::formation::Formation;
 use crate::error::{MemberError, NotAppliedKind, ProposeError, not_applied};
 use crate::health::report::Report;
 use crate::health::{exchange, member_status};
@@ -60,12 +59,22 @@ pub(crate) async fn raise_outdated(node: Node) {
     shared.core.stopping.run_until_cancelled(attempts).await;
 }
 
-/// Raises the feature level to `level` if all members support it.
-pub(crate) async fn raise(
-    shared: &Arc<Shared>,
-    level: u32,
-    deadline: Instant,
-) -> Result<(), MemberError> {
+impl Node {
+    /// Raises the feature level to `level` if every member supports it.
+    ///
+    /// # Errors
+    ///
+    /// The [`MemberError`] says whether the level may have been raised.
+    pub async fn raise_feature_level(
+        &self,
+        level: u32,
+        deadline: Instant,
+    ) -> Result<(), MemberError> {
+        raise(&self.shared(), level, deadline).await
+    }
+}
+
+async fn raise(shared: &Arc<Shared>, level: u32, deadline: Instant) -> Result<(), MemberError> {
     if level > FEATURE_LEVEL_MAX {
         let reason = format!(
             "this node's version supports feature levels up to {FEATURE_LEVEL_MAX}, not {level}"
@@ -104,18 +113,36 @@ pub(crate) async fn raise(
     }
 }
 
-/// Notes that this process has helped to form a cluster, so that requests wait for its first level.
-pub(super) fn expect_first(formation: &Formation) {
-    formation
-        .first_level_due
-        .get_or_init(|| Instant::now() + FIRST_LEVEL_DEADLINE);
+/// The time by which a cluster that this process has helped to form should have its first feature level.
+#[derive(Debug, Default)]
+pub(crate) struct FirstLevel(OnceLock<Instant>);
+
+impl FirstLevel {
+    /// Makes requests wait for the first level.
+    pub(super) fn expect(&self) {
+        self.0.get_or_init(|| Instant::now() + FIRST_LEVEL_DEADLINE);
+    }
+}
+
+/// Returns `state`, or the first one that has a level, against which dry runs and trials check their command.
+pub(crate) async fn or_first(shared: &Shared, state: State, deadline: Instant) -> State {
+    if state.feature_level() > 0 {
+        return state;
+    }
+    wait_for_first(shared, deadline).await;
+    let later = shared.core.states.borrow().clone();
+    if later.feature_level() > 0 {
+        later
+    } else {
+        state
+    }
 }
 
 /// Waits until a new cluster has a feature level, which comes several round trips after its
 /// first leader.
-pub(crate) async fn wait_for_first(shared: &Shared, deadline: Instant) {
+async fn wait_for_first(shared: &Shared, deadline: Instant) {
     let core = &shared.core;
-    if let Some(&due) = shared.formation.first_level_due.get() {
+    if let Some(&due) = shared.formation.first_level.0.get() {
         let mut states = core.states.clone();
         let is_set = states.wait_for(|state| state.feature_level() > 0);
         let is_set = core.stopping.run_until_cancelled(is_set);

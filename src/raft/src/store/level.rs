@@ -15,11 +15,11 @@ pub struct NewerLevel {
 
 /// The highest feature level that a store accepts.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct LevelLimit(pub(super) u32);
+pub struct LevelLimit(pub(super) u32);
 
 impl LevelLimit {
     /// The limit of this version.
-    pub(super) const PROGRAM: LevelLimit = LevelLimit(FEATURE_LEVEL_MAX);
+    pub const PROGRAM: LevelLimit = LevelLimit(FEATURE_LEVEL_MAX);
 
     /// Fails if `state` is above the limit.
     pub(super) fn check(self, state: &State) -> Result<(), NewerLevel> {

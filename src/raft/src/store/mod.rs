@@ -52,7 +52,7 @@ pub use backup::{Backup, BackupError, write_backup};
 pub use blocking::Blocking;
 pub use codec::{CodecError, decode_command, encode_command};
 pub use failure::Failure;
-pub use level::NewerLevel;
+pub use level::{LevelLimit, NewerLevel};
 pub(crate) use log::DiskWatch;
 #[cfg(test)]
 pub(crate) use log::sled_file::SledFile;

@@ -38,9 +38,8 @@ pub struct StoreOptions {
     pub node_id: Option<NodeId>,
     /// The configured name of the cluster.
     pub cluster_name: String,
-    /// The highest feature level that this version supports
-    /// ([`FEATURE_LEVEL_MAX`](raftgate_model::limits::FEATURE_LEVEL_MAX)).
-    pub feature_level_max: u32,
+    /// The newest state that the store accepts.
+    pub limit: LevelLimit,
     /// The metrics that the store updates.
     pub metrics: Metrics,
 }
@@ -57,7 +56,7 @@ impl StoreOptions {
             dir: dir.to_path_buf(),
             node_id,
             cluster_name: cluster_name.to_owned(),
-            feature_level_max: LevelLimit::PROGRAM.0,
+            limit: LevelLimit::PROGRAM,
             metrics,
         }
     }
@@ -124,7 +123,7 @@ pub fn open(options: StoreOptions) -> Result<Opened, OpenError> {
     let examined = examine(&options)?;
     let (writer, opened) = assemble(
         options.metrics,
-        LevelLimit(options.feature_level_max),
+        options.limit,
         examined,
         Blocking::Threads,
         LOG_BYTES_MIN,
@@ -171,7 +170,7 @@ pub fn open_simulated(options: StoreOptions, simulated: Simulated) -> Result<Ope
     let examined = examine_with(&options, Blocking::Here, || Ok(simulated.file))?;
     let (writer, opened) = assemble(
         options.metrics,
-        LevelLimit(options.feature_level_max),
+        options.limit,
         examined,
         Blocking::Here,
         simulated.snapshot_log_bytes,
@@ -256,7 +255,7 @@ fn examine_with(
         log_id: file.meta().last_log_id,
         membership: file.meta().last_membership.clone(),
     });
-    if let Err(level) = LevelLimit(options.feature_level_max).check(&current.state) {
+    if let Err(level) = options.limit.check(&current.state) {
         return Err(OpenError::TooNew {
             path: dir.to_path_buf(),
             level,

@@ -49,7 +49,7 @@ impl BackupShelf {
         self.remove_abandoned()?;
         let state = state.clone().succeeding(&self.cluster).backup();
         let newest = self.files()?.pop_last().and_then(|(_, path)| {
-            let is_same = has_same_content(Backup::read(&path).ok()?.state(), &state);
+            let is_same = Backup::read(&path).ok()?.state().has_same_content(&state);
             // Restarts must not push the older files out.
             age_of(&path)
                 .filter(|age| *age < self.config.every)
@@ -151,17 +151,6 @@ fn remove(path: &Path) -> io::Result<()> {
 /// Returns `None` for a file from the future.
 fn age_of(path: &Path) -> Option<Duration> {
     path.metadata().ok()?.modified().ok()?.elapsed().ok()
-}
-
-/// Ignores the version of the status, which the record of each backup raises.
-fn has_same_content(old: &State, new: &State) -> bool {
-    old.revision() == new.revision()
-        && old.feature_level() == new.feature_level()
-        && old.status().under("").eq(new.status().under(""))
-        && old
-            .access()
-            .accounts_after(None)
-            .eq(new.access().accounts_after(None))
 }
 
 struct Limited<'a> {
@@ -275,7 +264,7 @@ mod tests {
             state.apply(&Command {
                 proposed_at: Timestamp(1),
                 actor: String::new(),
-                body: CommandBody::RaiseFeatureLevel(raftgate_model::limits::FEATURE_LEVEL_MIN),
+                body: CommandBody::enable_all_features(),
             });
             crate::store::ClusterId::after(&state.succeeding(origin)).to_string()
         };

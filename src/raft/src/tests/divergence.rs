@@ -264,7 +264,7 @@ async fn tamper_on_disk(cluster: &Cluster, id: NodeId) {
         dir: cluster.data_dir(id),
         node_id: Some(id),
         cluster_name: cluster.name.to_owned(),
-        feature_level_max: FEATURE_LEVEL_MAX,
+        limit: crate::store::LevelLimit::PROGRAM,
         metrics: Metrics::new(),
     };
     let mut opened = cluster.open(options);

@@ -263,7 +263,7 @@ async fn a_removed_node_keeps_its_state_and_does_not_join_another_cluster() {
         dir: cluster.data_dir(11),
         node_id: None,
         cluster_name: "test".to_owned(),
-        feature_level_max: FEATURE_LEVEL_MAX,
+        limit: crate::store::LevelLimit::PROGRAM,
         metrics: metrics.clone(),
     };
     let address = cluster.new_address();

@@ -245,7 +245,7 @@ impl Cluster {
             dir: self.data_dir(label),
             node_id,
             cluster_name: self.name.to_owned(),
-            feature_level_max: FEATURE_LEVEL_MAX,
+            limit: crate::store::LevelLimit::PROGRAM,
             metrics: metrics.clone(),
         };
         let opened = self.open(options);

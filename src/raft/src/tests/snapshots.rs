@@ -32,7 +32,7 @@ impl Receiving {
             dir: cluster.directory.path().join("sender"),
             node_id: Some(9),
             cluster_name: cluster.name.to_owned(),
-            feature_level_max: FEATURE_LEVEL_MAX,
+            limit: crate::store::LevelLimit::PROGRAM,
             metrics: Metrics::new(),
         };
         let mut opened = cluster.open(options);

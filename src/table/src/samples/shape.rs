@@ -145,7 +145,7 @@ pub struct Shape {
     /// The masked names of the headers, each followed by a line break.
     pub headers: String,
     /// The masked names of the query parameters, in the same form.
-    pub(super) parameters: String,
+    pub parameters: String,
     /// The conditions of its rule that it has met.
     pub met: Vec<Met>,
     /// The declared size of the body, rounded up to a power of two, or 0.

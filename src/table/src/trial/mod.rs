@@ -1,6 +1,6 @@
 //! The trials that one node takes part in.
 //!
-//! The admin API adds a [`Trial`] when the leader first requests it. The publisher then compiles its
+//! A node adds a [`Trial`] when the leader first requests it. The publisher then compiles its
 //! table ([`TrialCompiler`]), and publishes it inside each snapshot, so both are swapped together. The
 //! workers draw requests while the trial has a grant, and report their counts.
 //!

@@ -83,5 +83,9 @@ fn shown_query(snapshot: &Snapshot, question: &Question) -> Option<String> {
         Some(name) => format!("{name}={HIDDEN}"),
         None => parameter.to_owned(),
     };
-    Some(query.split('&').map(shown).join("&"))
+    Some(
+        raftgate_model::query::parameters(query)
+            .map(shown)
+            .join("&"),
+    )
 }

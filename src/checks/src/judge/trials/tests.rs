@@ -155,12 +155,12 @@ fn is_aborted(seed: u64, rate: f64, settings: &Settings, failures: Failures) -> 
                 groups[group as usize].add(response, count);
             }
         }
-        TrialRule(&settings)
-            .worse_class(&groups.each_ref().map(|it| TrialRule(&settings).judge(it)))
+        TrialRule(settings)
+            .worse_class(&groups.each_ref().map(|it| TrialRule(settings).judge(it)))
             .is_some()
     });
-    let last = groups.each_ref().map(|it| TrialRule(&settings).judge(it));
-    is_worse || TrialRule(&settings).doubtful_class(&last).is_some()
+    let last = groups.each_ref().map(|it| TrialRule(settings).judge(it));
+    is_worse || TrialRule(settings).doubtful_class(&last).is_some()
 }
 
 /// `RAFTGATE_TRIAL_SEEDS=2000` applies the limit to each case, instead of to their sum.
@@ -266,10 +266,10 @@ fn successes_are_compared_with_the_control_group() {
         ]);
         let found = |compares_speed| {
             Some(
-                Settings {
+                TrialRule(&Settings {
                     compares_speed,
                     ..Settings::default()
-                }
+                })
                 .failure(&tally, false)?
                 .symptom?
                 .0,

@@ -4,20 +4,18 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::HOST;
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use raftgate_base::hyper_client::Connection;
 use raftgate_base::sandbox::socket_advice;
 use raftgate_base::stream::BoxedStream;
 use raftgate_config::DockerSocket;
 use serde_json::Value;
 use tokio::net::{TcpStream, UnixStream};
-use tokio::task::JoinSet;
 
 use super::listed::Listed;
 
@@ -65,10 +63,10 @@ pub(super) enum Event<'a> {
     Other,
 }
 
-/// The body of a response, and the task of its connection.
+/// The body of a response, and its connection.
 struct Reply {
     body: Incoming,
-    _connection: JoinSet<hyper::Result<()>>,
+    _connection: Connection,
 }
 
 /// Sends a request on a new connection. Also returns true if the server runs without root.
@@ -86,23 +84,19 @@ async fn get(socket: &DockerSocket, path: &str) -> Result<(Response<Reply>, bool
         ),
     };
     let broken = |error: hyper::Error| EngineError::Broken(error.into());
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(broken)?;
-    let mut tasks = JoinSet::new();
-    tasks.spawn(connection);
+    let mut connection = Connection::http1(stream).await.map_err(broken)?;
     let request = Request::get(path)
         .header(HOST, host)
-        .body(Empty::<Bytes>::new())
+        .body(Full::default())
         .map_err(|_| EngineError::Foreign)?;
-    let response = sender.send_request(request).await.map_err(broken)?;
+    let response = connection.send(request).await.map_err(broken)?;
     if response.status() != StatusCode::OK {
         return Err(EngineError::Status(path.to_owned(), response.status()));
     }
     Ok((
         response.map(|body| Reply {
             body,
-            _connection: tasks,
+            _connection: connection,
         }),
         is_rootless,
     ))

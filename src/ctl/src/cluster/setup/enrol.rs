@@ -11,7 +11,6 @@ use raftgate_identity::tls::enrolment::{
     self, ConnectError, EnrolmentRequest, EnrolmentResponse, NodeSetup,
 };
 use raftgate_identity::tls::{InvitationCode, NodeKey};
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{Digest, Timestamp};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
@@ -82,14 +81,13 @@ pub(super) async fn run(
             .as_deref(),
     )?;
     layout.write_tls(&[("node-key.pem", &key.private)])?;
-    let application = EnrolmentRequest {
-        secret: ticket.secret,
-        public_key: key.public,
-        peer_address: file.advertised(),
-        hosts: file.hosts(),
-        feature_level_max: FEATURE_LEVEL_MAX,
-        time: Timestamp::of(SystemTime::now()),
-    };
+    let application = EnrolmentRequest::new(
+        ticket.secret,
+        key.public,
+        file.advertised(),
+        file.hosts(),
+        Timestamp::of(SystemTime::now()),
+    );
     let port = TcpListener::bind(file.peer).await?;
     let admission = tokio::select! {
     admission = apply(ticket, &application) => admission?,

@@ -2,7 +2,7 @@
 
 use crate::Kind;
 use crate::limits::LEVEL_OF_0_8;
-use crate::spec::feature_level;
+use crate::schema::walk::feature_level;
 
 #[test]
 fn only_the_fields_that_the_previous_release_lacks_need_a_level() {

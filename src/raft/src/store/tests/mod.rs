@@ -32,7 +32,7 @@ fn options(dir: &Path) -> StoreOptions {
         dir: dir.to_path_buf(),
         node_id: Some(1),
         cluster_name: "test".to_owned(),
-        feature_level_max: u32::MAX,
+        limit: super::LevelLimit(u32::MAX),
         metrics: Metrics::new(),
     }
 }
