@@ -35,6 +35,7 @@
 pub(crate) mod archive;
 mod level_36;
 mod level_52;
+mod three_nodes;
 
 use std::fs;
 use std::path::Path;
@@ -44,7 +45,7 @@ use raftgate_raft::store::{self, StoreOptions};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, bare, eventually, route};
+use crate::harness::{Cluster, Node, bare, eventually, route};
 
 /// Unpacks a fixture into the first node of a new cluster. Also returns the expected API output.
 fn unpack(fixture: &str) -> (Cluster, Value) {
@@ -54,15 +55,19 @@ fn unpack(fixture: &str) -> (Cluster, Value) {
         .join("tests/fixtures")
         .join(fixture);
     archive::extract(&archive, &node.dir);
-    let key = node.dir.join("key");
-    let secrets = if key.exists() {
+    cluster.prepare_single("fixture", &secrets(&cluster));
+    let expected = fs::read(node.dir.join("expected.json")).unwrap();
+    (cluster, serde_json::from_slice(&expected).unwrap())
+}
+
+/// Returns the section of a node's file that names the fixture's key, if it has one.
+fn secrets(cluster: &Cluster) -> String {
+    let key = cluster.nodes[0].dir.join("key");
+    if key.exists() {
         format!("[secrets]\nkey_file = {key:?}\n")
     } else {
         String::new()
-    };
-    cluster.prepare_single("fixture", &secrets);
-    let expected = fs::read(node.dir.join("expected.json")).unwrap();
-    (cluster, serde_json::from_slice(&expected).unwrap())
+    }
 }
 
 /// Checks that a fixture's snapshot and log replay to the state that its version had. A running node
@@ -105,13 +110,21 @@ async fn old_logs_replay_to_the_same_state() {
     }
 }
 
-/// Starts the node and compares its resources, and the digest of every revision, with `expected`.
+/// Starts the first node, and compares it with `expected`.
 async fn check(cluster: &mut Cluster, expected: &Value) {
     cluster.nodes[0].start();
-    cluster.wait_ready(0).await;
-    let table = cluster.get(0, "/v1/table").await.unwrap();
+    compare(cluster, 0, expected).await;
+}
+
+/// Compares a node's resources, and the digest of every revision, with `expected`.
+async fn compare(cluster: &Cluster, index: usize, expected: &Value) {
+    cluster.wait_ready(index).await;
+    let table = cluster.get(index, "/v1/table").await.unwrap();
     assert_eq!(table["digest"], expected["table"], "{table}");
-    let revisions = cluster.get(0, "/v1/revisions?limit=1000").await.unwrap();
+    let revisions = cluster
+        .get(index, "/v1/revisions?limit=1000")
+        .await
+        .unwrap();
     let digests = revisions["items"]
         .as_array()
         .unwrap()
@@ -119,7 +132,7 @@ async fn check(cluster: &mut Cluster, expected: &Value) {
         .map(|entry| (entry["revision"].to_string(), entry["digest"].clone()));
     assert_eq!(&Value::Object(digests.collect()), &expected["revisions"]);
     assert_eq!(
-        cluster.get(0, "/v1/config").await.unwrap(),
+        cluster.get(index, "/v1/config").await.unwrap(),
         expected["config"]
     );
 }
@@ -453,15 +466,25 @@ async fn the_data_and_the_backup_of_level_27_open_with_their_scripts_purges_and_
     }
 }
 
-/// Adds an admin token to the first node's file, and makes the client send it. A backup has the
+fn append(node: &Node, section: &str) {
+    let config = fs::read_to_string(node.config_file()).unwrap();
+    fs::write(node.config_file(), config + section).unwrap();
+}
+
+const TOKEN: &str = "the-token-of-the-fixture";
+
+/// Adds an admin token to each node's file, and makes the client send it. A backup has the
 /// fixture's accounts, but not their tokens.
 fn authorize(cluster: &mut Cluster) {
-    const TOKEN: &str = "the-token-of-the-fixture";
     const SHA256: &str = "16cf6549813af4a26d40090266cee70489d5f37c5cd73a710a28b29aa879b372";
-    let file = cluster.nodes[0].config_file();
-    let config = fs::read_to_string(&file).unwrap();
-    let entry = format!("name = \"test\"\nrole = \"admin\"\ntoken_sha256 = \"{SHA256}\"");
-    fs::write(file, format!("{config}[[admin.tokens]]\n{entry}\n")).unwrap();
+    for node in &cluster.nodes {
+        append(
+            node,
+            &format!(
+                "[[admin.tokens]]\nname = \"test\"\nrole = \"admin\"\ntoken_sha256 = \"{SHA256}\"\n"
+            ),
+        );
+    }
     let token = format!("Bearer {TOKEN}");
     let headers = [(reqwest::header::AUTHORIZATION, token.parse().unwrap())];
     cluster.client = reqwest::Client::builder()
