@@ -45,7 +45,7 @@ async fn json_and_yaml_output_keep_unknown_fields() {
 
 #[tokio::test]
 async fn tables_accept_missing_and_unknown_fields() {
-    let endpoints = json!([{"address": "h:1", "weight": 1, "later": 1}]);
+    let endpoints = json!([{"address": "h:1", "origin": "Spec", "weight": 1, "later": 1}]);
     for (command, response, expected) in [
         (
             "endpoint list s",
@@ -88,7 +88,7 @@ async fn tables_accept_missing_and_unknown_fields() {
         ),
         (
             "rollback 1",
-            json!({"revision": 7, "changed": true, "results": [{"kind": "Route", "name": "a", "revision": 7}]}),
+            json!({"revision": 7, "changed": true, "results": [{"kind": "Route", "name": "a", "change": "updated"}]}),
             "Route a changed revision 7",
         ),
     ] {
