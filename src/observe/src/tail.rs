@@ -99,6 +99,7 @@ impl TailFilter {
 
 /// A live request, with the facts that its explanation needs.
 #[derive(Debug, Clone, Default, Serialize, JsonSchema)]
+#[schemars(rename = "AccessEntry")]
 pub struct Tailed {
     /// The fields of the access log.
     #[serde(flatten)]
