@@ -10,6 +10,7 @@ use raftgate_observe::KnownBug;
 
 use crate::health::{fitness, reception, stalls};
 use crate::membership::readmission;
+use crate::node_core::Core;
 use crate::shared::Shared;
 use crate::upkeep::rotation;
 
@@ -157,6 +158,21 @@ impl Trouble {
     }
 }
 
+/// Names an outdated version as the cause of a problem that would otherwise blame the network or the disks.
+pub(crate) fn with_version(core: &Core, mut trouble: Trouble) -> Trouble {
+    if matches!(
+        trouble.kind,
+        TroubleKind::NotReceiving | TroubleKind::WritesFailing
+    ) && let Some(cause) = core
+        .identity
+        .outdated_version(trouble.node, trouble.node == core.node_id())
+    {
+        trouble.detail =
+            format!("It keeps serving its last configuration. The cause is that {cause}.");
+    }
+    trouble
+}
+
 /// Returns the problems that only this node can find about itself.
 fn own_troubles(shared: &Shared) -> Vec<Trouble> {
     let core = &shared.core;
@@ -188,6 +204,7 @@ fn own_troubles(shared: &Shared) -> Vec<Trouble> {
     troubles
         .into_iter()
         .flatten()
+        .map(|trouble| with_version(core, trouble))
         .chain(of_host.map(|(kind, detail)| Trouble::new(kind, core.node_id(), detail)))
         .collect()
 }
@@ -239,7 +256,12 @@ pub(crate) fn troubles(shared: &Shared) -> Vec<Trouble> {
             continue;
         };
         let told = |kind: TroubleKind| Some(Trouble::new(kind, id, report.trouble(kind.name())?));
-        troubles.extend(TroubleKind::ALL.into_iter().filter_map(told));
+        troubles.extend(
+            TroubleKind::ALL
+                .into_iter()
+                .filter_map(told)
+                .map(|trouble| with_version(core, trouble)),
+        );
     }
     troubles.extend(readmission::old_disk_troubles(core, &shared.exclusions));
     troubles.extend(shared.reception.stray_troubles(core));

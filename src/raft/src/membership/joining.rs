@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftgate_base::pb::peer as pb;
 use raftgate_model::NodeId;
-use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::limits::{FEATURE_LEVEL_MAX, UPGRADE_PATHS};
 use tokio::time::Instant;
 
 use super::join::{JoinTarget, read_response, send_join};
 use crate::error::MemberError;
 use crate::health::troubles::{Trouble, TroubleKind};
-use crate::peers::CallError;
 use crate::peers::identity::PROTOCOL;
+use crate::peers::{CallError, versions};
 use crate::shared::Shared;
 use crate::store::ClusterId;
 use crate::{NOT_A_PEER_ADDRESS, membership};
@@ -139,14 +139,21 @@ pub(crate) async fn request_join(
     let sent = async {
         let started = Instant::now();
         // An unresponsive member must not delay the attempt at the next address for long.
-        let (peer, _) = core.greet(address, None).await?;
+        let (peer, hello) = core.greet(address, None).await?;
+        if own.is_none() {
+            // An older cluster would admit this node, which then refuses its entries.
+            versions::check_supported(hello.node_id, &hello.version)
+                .map_err(|error| CallError::Refused(error.to_string()))?;
+        }
         // The member forwards the request, and the leader greets this node and commits. Each of
         // these steps may take as long as this greeting.
         let limit = JOIN_TIMEOUT + started.elapsed() * 3;
         send_join(&peer, request(limit), core.tiers.is_own_ephemeral, limit).await
     };
     match sent.await {
-        Err(CallError::Refused(reason)) if reason.starts_with(NOT_A_PEER_ADDRESS) => {
+        Err(CallError::Refused(reason))
+            if reason.starts_with(NOT_A_PEER_ADDRESS) || reason.ends_with(UPGRADE_PATHS) =>
+        {
             Err(MemberError::Refused(reason))
         }
         response => read_response(response),

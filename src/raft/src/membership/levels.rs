@@ -49,7 +49,12 @@ pub(crate) async fn raise_outdated(node: Node) {
             if latest.is_ok_and(|state| state.is_outdated() && !state.has_outdated_ingresses()) {
                 let deadline = Instant::now() + RAISE_TIMEOUT;
                 match raise(&shared, FEATURE_LEVEL_MIN, deadline).await {
-                    Ok(()) => return tracing::info!(FEATURE_LEVEL_MIN, "raised the feature level"),
+                    Ok(()) => {
+                        return tracing::info!(
+                            level = FEATURE_LEVEL_MIN,
+                            "raised the feature level"
+                        );
+                    }
                     Err(error) => tracing::debug!(%error, "could not raise the feature level"),
                 }
             }

@@ -229,6 +229,16 @@ impl Identity {
         self.versions.check(id, &self.applied.borrow())
     }
 
+    /// Returns the outdated version that keeps member `id` from replicating: its own, or for this node a voter's.
+    pub(crate) fn outdated_version(&self, id: NodeId, is_own: bool) -> Option<VersionError> {
+        let applied = self.applied.borrow();
+        let voters = applied.membership.voter_ids().filter(|_| is_own);
+        voters
+            .chain([id])
+            .filter_map(|id| self.versions.check(id, &applied).err())
+            .find(|error| matches!(error, VersionError::TooOld { .. }))
+    }
+
     /// Works like [`Identity::check_version`] for the sender of a message, and counts a refusal.
     fn admit_version(&self, header: Option<&Header>) -> Result<(), Status> {
         let sender = header.map(|header| header.sender);

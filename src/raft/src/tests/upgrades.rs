@@ -3,6 +3,7 @@
 use raftgate_model::limits::FEATURE_LEVEL_MIN;
 
 use super::*;
+use crate::health::troubles::with_version;
 use crate::peers::versions::{VersionError, Versions};
 use crate::peers::wire;
 
@@ -100,5 +101,22 @@ async fn an_outdated_member_waits_for_the_version_of_each_voter() {
         versions.note(1, version, &applied);
         assert_eq!(versions.check(1, &applied).is_ok(), is_accepted);
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_member_is_reported_with_its_version() {
+    let cluster = Cluster::restored_at(27, r#"{"ingress":{}}"#).await;
+    let shared = cluster.node(1).shared();
+    let detail = |kind, id| with_version(&shared.core, Trouble::new(kind, id, "other")).detail;
+    shared.core.identity.note_version(2, "0.6.0");
+    let named = detail(TroubleKind::NotReceiving, 2);
+    assert!(
+        named.contains("node 2 runs version 0.6.0") && named.contains("to 0.7.0 first"),
+        "{named}"
+    );
+    assert_eq!(detail(TroubleKind::DiskHung, 2), "other");
+    // Node 2 is no voter, so it cannot fail the writes of node 1.
+    assert_eq!(detail(TroubleKind::WritesFailing, 1), "other");
     cluster.stop().await;
 }
