@@ -140,7 +140,7 @@ pub(crate) async fn request_join(
         let started = Instant::now();
         // An unresponsive member must not delay the attempt at the next address for long.
         let (peer, hello) = core.greet(address, None).await?;
-        if own.is_none() {
+        if core.identity.cluster_id().is_none() {
             // An older cluster would admit this node, which then refuses its entries.
             versions::check_supported(hello.node_id, &hello.version)
                 .map_err(|error| CallError::Refused(error.to_string()))?;
