@@ -25,7 +25,7 @@ const gateways = {
     words: ['-e', 'stderr', '-p', '.', '-c', file('nginx.conf')],
     rules: [
       [prefix('/', 'web', header('X-Frame-Options', 'DENY')), prefix('/', 'web')],
-      [prefix('/api', 'api', rewrite('/')), prefix('/api', 'api'), prefix('/api', 'web', rewrite('/'))],
+      [prefix('/api', 'api', rewrite('/')), prefix('/api', 'api'), { ...prefix('/api', 'web', rewrite('/')), bypasses: ['login'] }],
       [guarded('login'), prefix('/admin', 'web', guard('login')), null],
       [prefix('/static', 'web', header('Cache-Control', 'max-age=3600')), prefix('/static', 'web', header('Cache-Control', 'max-age=360'))],
       [redirect(301, '/new'), redirect(302, '/new'), redirect(301, '/news')],
