@@ -35,6 +35,7 @@
 pub(crate) mod archive;
 mod level_36;
 mod level_52;
+mod old_members;
 mod three_nodes;
 
 use std::fs;

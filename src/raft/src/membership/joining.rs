@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftgate_base::pb::peer as pb;
 use raftgate_model::NodeId;
-use raftgate_model::limits::{FEATURE_LEVEL_MAX, UPGRADE_PATHS};
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use tokio::time::Instant;
 
 use super::join::{JoinTarget, read_response, send_join};
@@ -136,24 +136,23 @@ pub(crate) async fn request_join(
     };
     let is_valid = core.peers.at(address, None);
     is_valid.map_err(|error| MemberError::Refused(error.to_string()))?;
+    let started = Instant::now();
+    // An unresponsive member must not delay the attempt at the next address for long.
+    let greeted = core.greet(address, None).await;
+    if let (Ok((_, hello)), None) = (&greeted, core.identity.cluster_id()) {
+        // An older cluster would admit this node, which then refuses its entries.
+        versions::check_supported(hello.node_id, &hello.version)
+            .map_err(|error| MemberError::Refused(error.to_string()))?;
+    }
     let sent = async {
-        let started = Instant::now();
-        // An unresponsive member must not delay the attempt at the next address for long.
-        let (peer, hello) = core.greet(address, None).await?;
-        if core.identity.cluster_id().is_none() {
-            // An older cluster would admit this node, which then refuses its entries.
-            versions::check_supported(hello.node_id, &hello.version)
-                .map_err(|error| CallError::Refused(error.to_string()))?;
-        }
+        let (peer, _) = greeted?;
         // The member forwards the request, and the leader greets this node and commits. Each of
         // these steps may take as long as this greeting.
         let limit = JOIN_TIMEOUT + started.elapsed() * 3;
         send_join(&peer, request(limit), core.tiers.is_own_ephemeral, limit).await
     };
     match sent.await {
-        Err(CallError::Refused(reason))
-            if reason.starts_with(NOT_A_PEER_ADDRESS) || reason.ends_with(UPGRADE_PATHS) =>
-        {
+        Err(CallError::Refused(reason)) if reason.starts_with(NOT_A_PEER_ADDRESS) => {
             Err(MemberError::Refused(reason))
         }
         response => read_response(response),
