@@ -62,7 +62,16 @@ struct Case {
     delay_ms: u32,
 }
 
-const CASES: [Case; 19] = [
+const CASES: [Case; 20] = [
+    // The delay keeps the next write from storing the commit before the power is cut.
+    case(
+        "confirms-early",
+        "I3",
+        "register",
+        "power-cut-all",
+        &["final"],
+        100,
+    ),
     case(
         "drain-skips-guards",
         "final",

@@ -278,7 +278,8 @@ impl Cluster {
             .then_some(())
     }
 
-    async fn get_at(&self, node: &Node, path: &str) -> Option<Value> {
+    /// Like [`Cluster::get`], for a node that need not be one of the cluster's.
+    pub(crate) async fn get_at(&self, node: &Node, path: &str) -> Option<Value> {
         let url = format!("http://{}{path}", node.admin);
         let response = self.http.get(url).send().await.ok()?;
         if !response.status().is_success() {

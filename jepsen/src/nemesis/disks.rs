@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use super::act::{Act, DEATH_TIMEOUT, FaultError};
+use super::confirmation::Confirmation;
+use super::kind::Fault;
 use super::processes::{restart, victims};
 use crate::cluster::{Switch, Throttle, slow_syncs, wait_for};
 
@@ -51,6 +53,11 @@ async fn cut_and_restart(act: &mut Act<'_>) -> Result<Option<String>, FaultError
     .await;
     let in_flight =
         in_flight.ok_or_else(|| FaultError::Missed("no write was in flight".to_owned()))?;
+    let confirmation = if act.planned.fault == Fault::PowerCutAll {
+        Some(Confirmation::obtain(act).await?)
+    } else {
+        None
+    };
     let spread = spread(&cut_all(switches)?);
     for &id in &act.nodes {
         act.signal(id, Signal::KILL).await?;
@@ -63,17 +70,31 @@ async fn cut_and_restart(act: &mut Act<'_>) -> Result<Option<String>, FaultError
         }
     }
     let apart = apart(act.nodes.len(), spread);
-    if alive.is_empty() && apart.is_none() {
+    let is_effective = alive.is_empty() && apart.is_none();
+    if is_effective {
         act.took_effect(format!(
             "spread {} us, {in_flight} writes in flight; disks dead, processes gone",
             spread.as_micros()
         ));
         act.hold().await;
-        act.heal();
     }
     for &id in &act.nodes {
         cluster.node(id).disk.unmount().await?;
         cluster.node(id).disk.mount().await?;
+    }
+    if let Some(confirmation) = confirmation {
+        // The nodes must also restart if this check cannot run.
+        let broken = confirmation
+            .broken(cluster)
+            .await
+            .unwrap_or_else(|error| vec![format!("{error:#}")]);
+        for text in broken {
+            act.context
+                .note(act.planned.fault, &FaultError::Product(text));
+        }
+    }
+    if is_effective {
+        act.heal();
     }
     restart(act).await?;
     if !alive.is_empty() {

@@ -7,6 +7,7 @@
 mod act;
 mod backends;
 mod clock;
+mod confirmation;
 mod context;
 mod copies;
 mod crash;

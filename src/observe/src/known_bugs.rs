@@ -53,6 +53,8 @@ pub enum KnownBug {
     DrainSkipsGuards,
     /// A node keeps serving a trial without the leader (I14).
     GrantNeverExpires,
+    /// A node confirms a change before it has stored that the change is committed (I3).
+    ConfirmsEarly,
 }
 
 impl KnownBug {
@@ -80,6 +82,7 @@ impl KnownBug {
             KnownBug::ReceptionUnnoticed => "reception-unnoticed",
             KnownBug::DrainSkipsGuards => "drain-skips-guards",
             KnownBug::GrantNeverExpires => "grant-never-expires",
+            KnownBug::ConfirmsEarly => "confirms-early",
         }
     }
 

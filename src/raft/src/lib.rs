@@ -70,6 +70,7 @@ pub use health::troubles::{Trouble, TroubleKind};
 pub use inspection::Inspector;
 pub use node::Node;
 pub use options::{NodeOptions, RaftSettings};
+pub use proposals::wait_live::Awaited;
 pub use reports::{DISCOVERY_CONTROLLER, RegistryStatus};
 pub use status::{ClusterStatus, MemberLive, MemberStatus, Role, Silence};
 pub use upkeep::{Event, Host, RotationProgress, RotationStep};

@@ -374,7 +374,12 @@ impl Node {
         self.shared().core.published.clone()
     }
 
-    /// Waits until every member has published `revision` or has been unresponsive for a second, or
+    /// Returns true once this node serves `awaited` and would also serve it after a crash, or false at `deadline`.
+    pub async fn confirms(&self, awaited: Awaited, deadline: Instant) -> bool {
+        awaited.is_in(&wait_live::confirmed_table(&self.shared(), awaited, deadline).await)
+    }
+
+    /// Waits until every member [confirms](Node::confirms) `revision` or has been unresponsive for a second, or
     /// until `deadline`.
     pub async fn wait_live(&self, revision: Revision, deadline: Instant) -> Vec<MemberLive> {
         let awaited = Awaited {

@@ -19,6 +19,7 @@ use crate::membership::leader_transfer::LeaderTransfer;
 use crate::node_core::Core;
 use crate::peers::exclusions::Exclusions;
 use crate::proposals::Proposals;
+use crate::proposals::durable::Durable;
 use crate::proposals::reads::Reads;
 use crate::server::snapshots::Snapshots;
 use crate::store::SnapshotTrigger;
@@ -37,6 +38,7 @@ pub(super) struct SharedFields {
     pub(super) core: Core,
     pub(super) attached: Arc<Attached>,
     pub(super) proposals: Proposals,
+    pub(super) durable: Durable,
     pub(super) reads: Reads,
     pub(super) leases: Leases,
     pub(super) snapshots: Snapshots,

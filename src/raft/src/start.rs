@@ -20,6 +20,7 @@ use super::options::{NodeOptions, RaftSettings};
 use super::peers::exclusions::Exclusions;
 use super::peers::network::{LEARNER_SNAPSHOTS_MAX, NetworkFactory};
 use super::peers::transport::Transport;
+use super::proposals::durable;
 use super::proposals::reads::{self, Reads, Rounds};
 use super::server::snapshots::Snapshots;
 use super::shared::Shared;
@@ -140,6 +141,7 @@ fn assemble(options: NodeOptions, kind: Kind<'_>) -> Result<(Arc<Shared>, TaskIn
         reception: Default::default(),
         peer_port: Default::default(),
         broken_links: Default::default(),
+        durable: Default::default(),
     });
     let inputs = TaskInputs {
         raft: RaftInputs {
@@ -164,6 +166,7 @@ fn spawn_tasks(shared: &Arc<Shared>, kind: Kind<'_>, roster_waiting: roster::Wai
     core.spawn(divergence::isolate_on_divergence(own()));
     if let Kind::Numbered = kind {
         core.spawn(election::run(own()));
+        core.spawn(durable::run(own()));
         core.spawn(membership::run(own()));
         core.spawn(roster::run(own(), roster_waiting));
         core.spawn(cluster_keys::run(own()));

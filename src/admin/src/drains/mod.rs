@@ -41,6 +41,7 @@ pub(crate) fn member(shared: &Shared) -> Member<'_> {
         live: &shared.admin.live,
         served: shared.served(),
         endpoints: &shared.admin.endpoints,
+        node: shared.admin.cluster.node(),
     }
 }
 

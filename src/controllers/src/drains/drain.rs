@@ -14,8 +14,6 @@ use tokio::time::{Instant, sleep};
 use super::{CATCH_UP_TIME, Drain, Member, ROUND_PAUSE, Versions};
 use crate::members::{Members, Reports};
 
-/// The time after which a node has stored that a change is committed, so that it also serves it after a crash.
-const STORING_TIME: Duration = Duration::from_millis(100);
 /// The time that must be left for another round.
 const ROUND_TIME: Duration = Duration::from_millis(700);
 
@@ -176,13 +174,13 @@ impl Order {
     /// Ends the streams whose time has come, and reports the rest.
     pub async fn follow(self, member: &Member<'_>) -> Result<UseReport, String> {
         self.at_least.table(member).await?;
-        let stored_at = Instant::now() + STORING_TIME;
-        let report = member
+        let census = member
             .endpoints
-            .census(Question::Drain(self.places, self.closing))
-            .await;
+            .census(Question::Drain(self.places, self.closing));
+        let (report, is_stored) = tokio::join!(census, self.at_least.are_stored(member));
         let report = report.ok_or("the old process of its restart does not report")?;
-        tokio::time::sleep_until(stored_at).await;
-        Ok(report)
+        is_stored
+            .then_some(report)
+            .ok_or_else(|| "it has not stored the latest changes".to_owned())
     }
 }

@@ -15,12 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_model::{Name, Published, Revision, State};
+use raftgate_raft::{Awaited, Node};
 use raftgate_table::{Live, Snapshot};
 use raftgate_upstream::EndpointRegistry;
 use raftgate_upstream::census::{Place, UseReport};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// The time for which a member waits until it serves the state of a query.
 const CATCH_UP_TIME: Duration = Duration::from_millis(500);
@@ -42,6 +43,8 @@ pub struct Member<'a> {
     pub served: watch::Receiver<Published>,
     /// The node's endpoints, with their connections.
     pub endpoints: &'a EndpointRegistry,
+    /// The Raft node, which stores the versions.
+    pub node: Option<&'a Node>,
 }
 
 /// The versions that a member must serve before it reports.
@@ -62,14 +65,25 @@ impl Versions {
         }
     }
 
+    fn awaited(self) -> Awaited {
+        Awaited {
+            revision: self.revision,
+            endpoints_version: self.endpoints,
+            status_version: self.status,
+        }
+    }
+
+    /// Returns true once the member would also serve these versions after a crash.
+    async fn are_stored(self, member: &Member<'_>) -> bool {
+        let Some(node) = member.node else { return true };
+        node.confirms(self.awaited(), Instant::now() + CATCH_UP_TIME)
+            .await
+    }
+
     /// Returns the live table, once every new request gets at least these versions.
     pub async fn table(self, member: &Member<'_>) -> Result<Arc<Snapshot>, String> {
         let mut served = member.served.clone();
-        let caught_up = served.wait_for(|served| {
-            served.revision >= self.revision
-                && served.endpoints_version >= self.endpoints
-                && served.status_version >= self.status
-        });
+        let caught_up = served.wait_for(|served| self.awaited().is_in(served));
         let is_served = timeout(CATCH_UP_TIME, caught_up)
             .await
             .is_ok_and(|served| served.is_ok());

@@ -6,6 +6,7 @@
 //! remembers (invariant I9).
 
 pub(super) mod batches;
+pub(super) mod durable;
 pub(super) mod reads;
 pub(super) mod wait_live;
 

@@ -1,4 +1,5 @@
-//! Waits until every member serves a given revision or endpoints version (`?wait=live`).
+//! Waits until every member serves a given revision or endpoints version (`?wait=live`), and would
+//! still serve it after a crash.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,13 +29,25 @@ const FAILURES_MAX: u32 = 3;
 
 /// The minimum revision and versions that members must serve.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Awaited {
-    pub(crate) revision: Revision,
-    pub(crate) endpoints_version: u64,
-    pub(crate) status_version: u64,
+pub struct Awaited {
+    /// The revision of the resources.
+    pub revision: Revision,
+    /// The version of the endpoints.
+    pub endpoints_version: u64,
+    /// The version of the status documents.
+    pub status_version: u64,
 }
 
 impl Awaited {
+    /// Returns true if `table` has at least these versions.
+    pub fn is_in(self, table: &Published) -> bool {
+        self.is_reached(
+            table.revision,
+            table.endpoints_version,
+            table.status_version,
+        )
+    }
+
     fn is_reached(self, revision: Revision, endpoints_version: u64, status_version: u64) -> bool {
         revision >= self.revision
             && endpoints_version >= self.endpoints_version
@@ -52,7 +65,7 @@ pub(crate) async fn wait_live(
         let shared = Arc::clone(shared);
         waits.spawn(async move { wait_for_member(&shared.core, id, awaited, deadline).await });
     }
-    let mut members = vec![wait_for_self(&shared.core, awaited, deadline).await];
+    let mut members = vec![wait_for_self(shared, awaited, deadline).await];
     while let Some(waited) = waits.join_next().await {
         match waited {
             Ok(member) => members.push(member),
@@ -63,39 +76,40 @@ pub(crate) async fn wait_live(
     members
 }
 
-async fn wait_for_self(core: &Core, awaited: Awaited, deadline: Instant) -> MemberLive {
-    let Published {
-        revision,
-        endpoints_version,
-        status_version,
-        ..
-    } = await_published(core, awaited, deadline).await;
-    let live = awaited.is_reached(revision, endpoints_version, status_version);
-    let reason = (!live).then(|| "not published in time".to_owned());
+async fn wait_for_self(shared: &Shared, awaited: Awaited, deadline: Instant) -> MemberLive {
+    let table = confirmed_table(shared, awaited, deadline).await;
+    let live = awaited.is_in(&table);
     MemberLive {
-        id: core.node_id(),
-        revision: Some(revision),
+        id: shared.core.node_id(),
+        revision: Some(table.revision),
         live,
-        reason,
+        reason: (!live).then(|| "not published in time".to_owned()),
         silence: None,
     }
 }
 
-/// Waits until this node's table reaches `awaited` or the deadline passes, and returns the
-/// version being served at that point.
-pub(crate) async fn await_published(core: &Core, awaited: Awaited, deadline: Instant) -> Published {
-    let mut published = core.published.clone();
-    // The wait also ends at the deadline or if the publisher is dropped. Either way, return the
-    // current version.
-    let is_reached = |published: &Published| {
-        awaited.is_reached(
-            published.revision,
-            published.endpoints_version,
-            published.status_version,
-        )
-    };
-    let _ = tokio::time::timeout_at(deadline, published.wait_for(is_reached)).await;
-    *core.published.borrow()
+/// Waits until this node confirms `awaited`, or until `deadline`. The returned table has those versions only if
+/// this node serves them, and would also serve them after a crash.
+pub(crate) async fn confirmed_table(
+    shared: &Shared,
+    awaited: Awaited,
+    deadline: Instant,
+) -> Published {
+    let mut published = shared.core.published.clone();
+    // The wait also ends if the publisher is dropped.
+    let _ =
+        tokio::time::timeout_at(deadline, published.wait_for(|table| awaited.is_in(table))).await;
+    let served = *published.borrow();
+    // After a crash, an ephemeral node serves nothing until it is up to date.
+    if !awaited.is_in(&served) || shared.core.tiers.is_own_ephemeral {
+        return served;
+    }
+    let durable = shared.durable.wait_for(awaited, deadline).await;
+    if awaited.is_in(&durable) {
+        served
+    } else {
+        durable
+    }
 }
 
 /// Waits until one member serves `awaited`. A member that is known to be unresponsive gets one
@@ -131,7 +145,7 @@ async fn wait_for_member(
             is_silent.then_some(Silence::Numbered)
         };
         let reason = match silence {
-            Some(Silence::Ephemeral) => Some("no response, but the node is ephemeral".to_owned()),
+            Some(Silence::Ephemeral) => Some("no response".to_owned()),
             Some(Silence::Numbered) => Some(format!(
                 "no response for {} s",
                 (now - responded_at).as_secs()

@@ -505,7 +505,7 @@ impl Peer for PeerService {
             endpoints_version: request.endpoints_version,
             status_version: request.status_version,
         };
-        let published = wait_live::await_published(&self.shared.core, awaited, deadline).await;
+        let published = wait_live::confirmed_table(&self.shared, awaited, deadline).await;
         let digest = Bytes::copy_from_slice(&published.digest.0);
         Ok(Response::new(pb::AwaitPublishedResponse {
             revision: published.revision.0,

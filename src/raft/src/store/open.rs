@@ -501,6 +501,13 @@ fn assemble(
     } = examined;
     let is_formed = log.tail.last().is_some() || current.log_id.is_some();
     let is_empty = vote.is_none() && !is_formed;
+    // A crash can come between the installation of a snapshot and the purge. openraft then compares log IDs,
+    // and so would keep a shorter log that ends in a higher term.
+    let unpurged = current.log_id.filter(|snapshot| {
+        log.tail
+            .last()
+            .is_some_and(|last| last.index < snapshot.index)
+    });
     let failure = Failure::new(metrics.clone());
     let trigger = SnapshotTrigger::new(
         log.bytes_after(current.log_id),
@@ -517,6 +524,9 @@ fn assemble(
         metrics.clone(),
     ));
     let writer = Writer::new(Arc::clone(&shared), database, files, mark, trigger.clone());
+    if let Some(Err(error)) = unpurged.map(|snapshot| shared.purge(snapshot)) {
+        failure.set(&error.to_string());
+    }
     let failed = failure.subscribe();
     let snapshots = Snapshots {
         directory: directory.clone(),

@@ -7,6 +7,7 @@ mod addresses;
 mod bad_links;
 mod bootstrap;
 mod clocks;
+mod confirmations;
 mod divergence;
 mod ephemeral;
 mod failures;

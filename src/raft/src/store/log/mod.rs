@@ -143,6 +143,14 @@ impl LogShared {
         states.send_replace(state);
     }
 
+    /// Removes the entries up to `upto`, which a snapshot covers.
+    pub(crate) fn purge(&self, upto: LogId) -> io::Result<()> {
+        if self.tail().purge(upto) {
+            self.push(Job::Purge(upto))?;
+        }
+        Ok(())
+    }
+
     /// Queues the job built by `job` and waits until it is durable.
     async fn wait_for(&self, job: impl FnOnce(Waiter) -> Job) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
@@ -236,6 +244,12 @@ impl LogCloser {
         self.shared
             .wait_for(|waiter| Job::Floor { floor, waiter })
             .await
+    }
+
+    /// Waits until a restart would apply all entries that have been applied so far.
+    pub(crate) async fn sync(&self) -> io::Result<()> {
+        // openraft saves the committed log ID before it applies the entries.
+        self.shared.wait_for(Job::Sync).await
     }
 
     /// Makes every later sync of the log fail.
@@ -361,10 +375,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        if self.shared.tail().purge(log_id) {
-            self.shared.push(Job::Purge(log_id))?;
-        }
-        Ok(())
+        self.shared.purge(log_id)
     }
 }
 

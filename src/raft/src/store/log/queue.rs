@@ -36,6 +36,8 @@ pub(crate) enum Job {
     },
     /// Saves the committed log ID by the given time.
     Committed(Option<LogId>, Instant),
+    /// Makes all earlier jobs durable without a delay.
+    Sync(Waiter),
 }
 
 /// The party to notify when a job is durable.
@@ -64,7 +66,8 @@ impl Job {
             Job::Append { waiter, .. }
             | Job::Truncate { waiter, .. }
             | Job::Floor { waiter, .. }
-            | Job::Vote { waiter, .. } => {
+            | Job::Vote { waiter, .. }
+            | Job::Sync(waiter) => {
                 waiter.complete(Err(io::Error::other(reason.to_owned())));
             }
             Job::Purge(_) | Job::Elected(_) | Job::Committed(..) => {}

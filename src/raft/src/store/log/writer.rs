@@ -225,6 +225,15 @@ impl Writer {
                 self.committed_due.get_or_insert(due);
                 self.put_log_id(COMMITTED, committed)
             }
+            Job::Sync(waiter) => {
+                if self.has_appends || self.committed_due.is_some() {
+                    self.waiters.push(waiter);
+                    self.committed_due = Some(Instant::now());
+                } else {
+                    waiter.complete(Ok(()));
+                }
+                Ok(())
+            }
             Job::Purge(upto) => self.purge(upto).await,
             Job::Vote { vote, waiter } => {
                 self.commit().await?;

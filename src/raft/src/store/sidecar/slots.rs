@@ -29,10 +29,13 @@ pub(crate) struct Slots<T> {
     context: &'static [u8],
     sequence: u64,
     value: PhantomData<T>,
+    /// The sequence number at the last sync.
+    #[cfg(test)]
+    synced: std::sync::atomic::AtomicU64,
 }
 
 impl<T: Serialize + DeserializeOwned> Slots<T> {
-    /// Opens the file and returns its newest value. A missing file is created durably, without a
+    /// Opens the file, and returns its newest value once that is durable. A missing file is created durably, without a
     /// value. Blocks.
     ///
     /// `context` distinguishes this file's values from those of other files. Fails if neither slot
@@ -65,15 +68,17 @@ impl<T: Serialize + DeserializeOwned> Slots<T> {
                 format!("{}: both slots are damaged", path.display()),
             )
         })?;
-        Ok((
-            Slots {
-                file,
-                context,
-                sequence,
-                value: PhantomData,
-            },
-            value,
-        ))
+        let slots = Slots {
+            file,
+            context,
+            sequence,
+            value: PhantomData,
+            #[cfg(test)]
+            synced: 0.into(),
+        };
+        // A process that crashed between a write and its sync has left the value in the page cache only.
+        slots.sync()?;
+        Ok((slots, value))
     }
 
     /// Overwrites the older slot. The value survives a process crash, but survives a power loss
@@ -103,6 +108,9 @@ impl<T: Serialize + DeserializeOwned> Slots<T> {
         if KnownBug::VoteNotSynced.is_on() && self.context == b"vote" {
             return Ok(());
         }
+        #[cfg(test)]
+        self.synced
+            .store(self.sequence, std::sync::atomic::Ordering::Relaxed);
         self.file.sync_data()
     }
 }
@@ -200,6 +208,19 @@ mod tests {
             again.write(&7).unwrap();
         }
         assert_eq!(Slots::<u64>::open(&path, b"vote").unwrap().1, Some(7));
+    }
+
+    #[test]
+    fn a_value_that_a_crash_has_left_unsynced_is_synced_before_it_is_used() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("vote");
+        Slots::<u64>::open(&path, b"vote")
+            .unwrap()
+            .0
+            .write(&7)
+            .unwrap();
+        let (slots, value) = Slots::<u64>::open(&path, b"vote").unwrap();
+        assert_eq!((value, slots.synced.into_inner()), (Some(7), 1));
     }
 
     #[test]

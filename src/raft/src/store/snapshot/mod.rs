@@ -73,6 +73,8 @@ impl SnapshotDirectory {
                 _ => {}
             }
         }
+        // A crash may have come between a snapshot's rename and this sync.
+        crate::store::sidecar::sync_directory(path)?;
         paths.sort();
         let loaded = load_newest(path, &paths);
         if let Ok(loaded) = &loaded {

@@ -2,6 +2,7 @@
 //! restarts.
 
 mod backup;
+mod crashes;
 mod large;
 mod recovery;
 
