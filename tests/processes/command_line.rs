@@ -14,7 +14,11 @@ async fn members_that_are_down_or_removed() {
     cluster.nodes[2].stop();
     let apply = "echo '{kind: Service, name: s, spec: {}}' | raftgate apply --wait -f -";
     cluster
-        .expect(apply, 0, &["warning: node 3", "live on 2 of 3"])
+        .expect(
+            &format!("{apply} --without-node 3"),
+            0,
+            &["node 3: ", "live on 2 of 3"],
+        )
         .await;
     cluster
         .expect(

@@ -14,6 +14,7 @@ mod balancer;
 mod certificates;
 mod command_line;
 mod commands;
+mod confirmations;
 mod conflicts;
 mod consent;
 mod counterparts;

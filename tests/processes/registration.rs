@@ -225,7 +225,10 @@ async fn a_registration_that_waits_is_served_by_all_nodes() {
     let (code, text) = cluster
         .command(
             leader,
-            &format!("endpoint set orders a --address {} --wait", backend.address),
+            &format!(
+                "endpoint set orders a --address {} --wait --without-node {}",
+                backend.address, paused.id
+            ),
         )
         .await;
     assert!(

@@ -69,7 +69,7 @@ for (let round = 0; round < rounds; round++) {
 await read(4, '/shop/kept');
 nodes.get(4).kill('SIGSTOP');
 version++;
-fails('cache purge shop --wait', /not confirmed.*\n *node \d+: no response/);
+fails('cache purge shop --wait', /not confirmed.*\n *node \d+: at revision .*, no response/);
 // After its removal no purge waits for it, so it must not trust its cache.
 await until('node 4 is removed', () => /all nodes \(3\)/.test(succeeds('cache purge blog --wait')));
 const cutOff = (action) => execFileSync('nft', [action]);

@@ -64,8 +64,15 @@ pub struct DrainFlags {
 }
 
 impl DrainFlags {
-    pub(crate) fn is_set(&self) -> bool {
-        self.grace.is_some() || self.force || !self.without_node.is_empty()
+    /// Checks that each flag has an effect. `waits` tells whether the command waits for nodes without a drain.
+    pub(crate) fn check(&self, drains: bool, waits: bool) -> Result<(), &'static str> {
+        if !drains && (self.grace.is_some() || self.force) {
+            Err("--grace and --force need --drain")
+        } else if !drains && !waits && !self.without_node.is_empty() {
+            Err("--without-node needs --wait, --ready or --drain")
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -119,22 +126,16 @@ impl Waits {
             .ready
             .or(waits.check.is_some().then_some(Waits::READY_TIME));
         let is_set = |id| matches!(own.try_get_one(id), Ok(Some(true)));
-        let DrainFlags {
-            grace,
-            force,
-            without_node,
-        } = &waits.closing;
+        let waits_for_nodes =
+            waits.wait || is_set("wait") || waits.ready.is_some() || path == "consumer revoke";
         if is_promoting && waits.ready.is_some() {
             Err("the trial's endpoints already get requests; use --ready when you start a trial")
         } else if is_set("dry_run") && (waits.ready.is_some() || waits.drain) {
             Err("a dry run has nothing to wait for, so remove --ready, --check and --drain")
         } else if is_set("detach") && (waits.drain || waits.wait) {
             Err("--drain and --wait need the revision, so remove --detach")
-        } else if !waits.drain && (grace.is_some() || *force) {
-            Err("--grace and --force need --drain")
-        } else if !waits.drain && waits.ready.is_none() && !without_node.is_empty() {
-            Err("--without-node needs --ready or --drain")
         } else {
+            waits.closing.check(waits.drain, waits_for_nodes)?;
             Ok(waits)
         }
     }

@@ -55,6 +55,9 @@ pub enum EndpointCommand {
         /// Wait until all nodes serve the change
         #[arg(long)]
         wait: bool,
+        /// Do not wait for this node, which you know to serve no requests; may be repeated
+        #[arg(long, value_name = "ID", value_delimiter = ',', requires = "wait")]
+        without_node: Vec<u64>,
     },
     /// Remove a registration
     Delete {

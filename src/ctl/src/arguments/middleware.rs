@@ -23,6 +23,9 @@ pub enum CacheCommand {
         /// Wait for all nodes, and fail unless each confirms
         #[arg(long)]
         wait: bool,
+        /// Do not wait for this node, which you know to serve no requests; may be repeated
+        #[arg(long, value_name = "ID", value_delimiter = ',', requires = "wait")]
+        without_node: Vec<u64>,
     },
 }
 
@@ -41,6 +44,9 @@ pub struct LogoutArguments {
     /// Wait for all nodes, and fail unless each confirms
     #[arg(long)]
     pub wait: bool,
+    /// Do not wait for this node, which you know to serve no requests; may be repeated
+    #[arg(long, value_name = "ID", value_delimiter = ',', requires = "wait")]
+    pub without_node: Vec<u64>,
 }
 
 /// Commands under `script`.

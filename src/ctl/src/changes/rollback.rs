@@ -7,7 +7,7 @@ use reqwest::Method;
 use crate::arguments::{ImpactArguments, RollbackOptions};
 use crate::changes::impact::{Checked, Confirms};
 use crate::client::{Client, with_query};
-use crate::configure::apply::print_written;
+use crate::configure::apply::print_awaited;
 
 /// Runs `rollback REVISION [KIND/NAME...]`.
 pub(crate) async fn roll_back(
@@ -69,6 +69,6 @@ async fn send(client: &Client, body: &Rollback, options: &RollbackOptions) -> an
         return options.trial.follow(client, checked, response, trial).await;
     }
     checked.after_write(client, &mut response).await;
-    print_written(&response, waits)?;
+    print_awaited(client, &response, waits)?;
     options.impact.report(&response)
 }

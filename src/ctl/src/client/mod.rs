@@ -71,6 +71,8 @@ pub(crate) struct Client {
     timeout: Duration,
     /// The probes that the new endpoints of each write must pass first.
     gate: Option<ReadyGate>,
+    /// The nodes that need not confirm a write.
+    skipped_nodes: Vec<u64>,
     /// Whether the user has accepted that requests lose a guard.
     allows_guard_loss: bool,
     /// The cluster of the first download, which a resumed one must also come from.
@@ -162,7 +164,13 @@ impl Client {
             message: connection.message.clone(),
             timeout: connection.timeout,
             gate: ReadyGate::of(&connection.waits),
+            skipped_nodes: connection.waits.closing.without_node.clone(),
         })
+    }
+
+    /// Returns the nodes that need not confirm a write.
+    pub(crate) fn skipped_nodes(&self) -> &[u64] {
+        &self.skipped_nodes
     }
 
     /// Returns a client for the same servers with another token.

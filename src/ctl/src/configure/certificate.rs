@@ -16,6 +16,7 @@ use serde_json::json;
 
 use crate::arguments::{AutoArguments, CertificateCommand};
 use crate::client::Client;
+use crate::configure::apply::print_awaited;
 use crate::configure::apply::print_written;
 use crate::configure::stored::{add_if_unchanged, find, put};
 use crate::output::node_warning::in_flags;
@@ -116,7 +117,7 @@ async fn auto(client: &Client, arguments: &AutoArguments) -> anyhow::Result<()> 
         ("/pointsTo", "--points-to"),
         ("/tls", "--root"),
     ];
-    print_written(&in_flags(outcome, &flags)?, false)?;
+    print_written(&in_flags(outcome, &flags)?);
     out("`raftgate get certificates` shows the progress, and the reason for any failure");
     Ok(())
 }
@@ -156,7 +157,8 @@ async fn set(
              only until the CA has issued, add `acme` again with `raftgate apply`"
         ));
     }
-    print_written(
+    print_awaited(
+        client,
         &in_flags(
             outcome,
             &[("/certificate", "--cert"), ("/privateKey", "--key")],

@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 
 use crate::arguments::ConsumerCommand;
 use crate::client::{CallError, Client};
-use crate::configure::apply::check_live;
 use crate::configure::stored::{add_if_unchanged, find, put};
+use crate::output::confirmation::check_live;
 use crate::output::print::{GOOD, note, out, styled};
 
 /// The maximum number of read-modify-write attempts.
@@ -87,14 +87,13 @@ pub(crate) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
                 Ok(())
             })
             .await?;
+            // A node that has missed the change still accepts the key.
+            let members = written.members.unwrap_or_default();
+            check_live(&members, client.skipped_nodes(), "the revocation")?;
             out(format!(
                 "key {name} of consumer {consumer} {}",
                 styled(GOOD, "revoked")
             ));
-            // A node that has missed the change still accepts the key.
-            if written.live != Some(true) {
-                check_live(written.live, written.members.as_deref(), "the revocation")?;
-            }
         }
     }
     Ok(())

@@ -58,7 +58,7 @@ pub(crate) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow:
     };
     if arguments.dry_run {
         let response = dry_run(arguments.impact.clone()).await?;
-        print_written(&response, false)?;
+        print_written(&response);
         return arguments.impact.report(&response);
     }
     let checked = Checked::before_write(arguments.yes, Confirms::Warnings, dry_run).await?;
@@ -79,7 +79,8 @@ pub(crate) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow:
         results: Vec::new(),
         ..response
     };
-    print_written(&summary, false)
+    print_written(&summary);
+    Ok(())
 }
 
 /// Returns the kind and name of each resource in the files.

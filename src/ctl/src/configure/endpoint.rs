@@ -11,12 +11,12 @@ use reqwest::Method;
 
 use crate::arguments::EndpointCommand;
 use crate::client::Client;
-use crate::configure::apply::check_live;
 use crate::configure::stored::{find_at, segment};
 use crate::deploy::all_views;
 use crate::deploy::drain::{GRACE, listed, of_service, print_drained, until_drained};
 use crate::deploy::marks;
 use crate::observe::printable;
+use crate::output::confirmation;
 use crate::output::print::{BAD, GOOD, WARN, or_dash, out, styled, table, warning};
 use anyhow::Context as _;
 use itertools::Itertools as _;
@@ -40,6 +40,7 @@ pub(crate) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::R
             weight,
             drain,
             wait,
+            without_node,
         } => {
             let status = if *drain {
                 RegistrationStatus::Draining
@@ -70,7 +71,7 @@ pub(crate) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::R
                      renew through another node",
                 );
             }
-            print_live(&response, *wait)?;
+            print_live(&response, *wait, without_node)?;
         }
         EndpointCommand::Delete {
             service,
@@ -79,10 +80,7 @@ pub(crate) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::R
             drain,
             closing,
         } => {
-            anyhow::ensure!(
-                *drain || !closing.is_set(),
-                "--grace, --force and --without-node need --drain"
-            );
+            closing.check(*drain, *wait).map_err(anyhow::Error::msg)?;
             let address = if *drain {
                 registered_address(client, service, id).await?
             } else {
@@ -98,7 +96,7 @@ pub(crate) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::R
                 "endpoint {id} of {service} {}",
                 styled(GOOD, outcome)
             ));
-            print_live(&response, *wait)?;
+            print_live(&response, *wait, &closing.without_node)?;
             if *drain {
                 let address = address.context("its address is unknown, so nothing was drained")?;
                 print_drained(
@@ -140,12 +138,17 @@ async fn registered_address(
     Ok(own.map(|endpoint| endpoint.health.address))
 }
 
-fn print_live(response: &RegistrationResult, has_waited: bool) -> anyhow::Result<()> {
+fn print_live(
+    response: &RegistrationResult,
+    has_waited: bool,
+    skipped: &[u64],
+) -> anyhow::Result<()> {
     if let Some(text) = &response.warning {
         warning(text);
     }
     if has_waited {
-        return check_live(response.live, response.members.as_deref(), "the change");
+        let members = response.members.as_deref().unwrap_or_default();
+        return confirmation::print_live(members, skipped, "the change");
     }
     if response.live == Some(false) {
         warning("the node that responded does not serve this change yet");

@@ -34,8 +34,8 @@ use crate::arguments::{DeployArguments, Output, Verification, Waits};
 use crate::changes::verify;
 use crate::client::{CallError, Client, ReadyGate};
 use crate::client::{PROBE_TIMEOUT, with_query};
-use crate::configure::apply::check_live;
 use crate::configure::stored::{find, find_at, segment};
+use crate::output::confirmation::print_live;
 use crate::output::print::{GOOD, note, print_or_parse, styled};
 use crate::signals::Signals;
 
@@ -75,7 +75,12 @@ pub(crate) async fn after_write(
 ) -> anyhow::Result<()> {
     let revision = client.written_revision();
     if let Some(revision) = revision.filter(|_| waits.wait) {
-        await_live(client, revision).await?;
+        let members = members_at(client, revision).await?;
+        print_live(
+            &members,
+            client.skipped_nodes(),
+            &format!("revision {revision}"),
+        )?;
     }
     verify::after_write(client, verification, &waits.closing.without_node).await?;
     match (revision, client.repeated_revision()) {
@@ -91,10 +96,24 @@ pub(crate) async fn after_write(
     Ok(())
 }
 
+/// Waits until all members that respond serve `revision`. The drain that follows decides about the others.
 async fn await_live(client: &Client, revision: Revision) -> anyhow::Result<()> {
+    let members = members_at(client, revision).await?;
+    let silent = members.iter().filter(|member| member.silent == Some(true));
+    print_live(
+        &members,
+        &Vec::from_iter(silent.map(|member| member.id)),
+        &format!("revision {revision}"),
+    )
+}
+
+async fn members_at(
+    client: &Client,
+    revision: Revision,
+) -> anyhow::Result<Vec<raftgate_api::MemberLive>> {
     let path = format!("/v1/revisions/{revision}/live");
-    let RevisionLive { live, members } = persist(|| client.get(&path)).await?;
-    check_live(Some(live), Some(&members), &format!("revision {revision}"))
+    let live: RevisionLive = persist(|| client.get(&path)).await?;
+    Ok(live.members)
 }
 
 /// Runs `deploy`.

@@ -1,12 +1,11 @@
 //! The commands that invalidate something on all nodes.
 
-use anyhow::ensure;
-use itertools::Itertools as _;
 use raftgate_api::{Invalidation, Logout, Purge};
 use serde::Serialize;
 
 use crate::arguments::{CacheCommand, LogoutArguments};
 use crate::client::Client;
+use crate::output::confirmation::print_live;
 use crate::output::print::{out, warning};
 
 pub(crate) async fn log_out(client: &Client, arguments: &LogoutArguments) -> anyhow::Result<()> {
@@ -17,7 +16,14 @@ pub(crate) async fn log_out(client: &Client, arguments: &LogoutArguments) -> any
     };
     let user = arguments.subject.as_deref().unwrap_or("all users");
     let action = format!("the logout of {user} from policy {}", arguments.policy);
-    send(client, "/v1/logouts", &body, arguments.wait, &action).await?;
+    send(
+        client,
+        "/v1/logouts",
+        &body,
+        arguments.wait.then_some(&*arguments.without_node),
+        &action,
+    )
+    .await?;
     if arguments.subject.is_some() {
         out(
             "it ends the sessions whose claim `sub`, `email` or `preferred_username` has this \
@@ -35,6 +41,7 @@ pub(crate) async fn purge(client: &Client, command: &CacheCommand) -> anyhow::Re
         prefix,
         tag,
         wait,
+        without_node,
     } = command;
     let body = Purge {
         route: route.clone(),
@@ -47,40 +54,31 @@ pub(crate) async fn purge(client: &Client, command: &CacheCommand) -> anyhow::Re
         client,
         "/v1/purges",
         &body,
-        *wait,
+        wait.then_some(&**without_node),
         &format!("the purge of route {route}"),
     )
     .await
 }
 
+/// Sends an invalidation. With `skipped`, waits until all other nodes have confirmed it.
 async fn send(
     client: &Client,
     path: &str,
     body: &impl Serialize,
-    waits: bool,
+    skipped: Option<&[u64]>,
     action: &str,
 ) -> anyhow::Result<()> {
-    let query = if waits { "?wait=live" } else { "" };
+    let query = if skipped.is_some() { "?wait=live" } else { "" };
     let result: Invalidation = client.ask(&format!("{path}{query}"), body).await?;
     result.warnings.iter().for_each(|text| warning(text));
-    if !waits {
+    let Some(skipped) = skipped else {
         out(format!("{action} is committed"));
         return Ok(());
-    }
+    };
     let members = result.members.unwrap_or_default();
-    let missing = members.iter().filter(|it| !it.live);
-    let missing = missing.map(|it| {
-        // An ephemeral node is no exception here, because it may still have clients.
-        let reason = it.reason.as_deref().unwrap_or_default();
-        let reason = reason.trim_end_matches(", but the node is ephemeral");
-        format!("node {}: {reason}", it.id)
-    });
-    ensure!(
-        result.live == Some(true),
-        "{action} is committed, but these nodes have not confirmed it, and apply it only when \
-         they catch up:\n  {}",
-        missing.format("\n  ")
-    );
+    if members.is_empty() || members.iter().any(|member| !member.live) {
+        return print_live(&members, skipped, action);
+    }
     out(format!(
         "{action} is confirmed by all nodes ({})",
         members.len()

@@ -1,5 +1,6 @@
 //! Prints results, and asks the user for confirmations.
 
+pub(crate) mod confirmation;
 pub(crate) mod differences;
 pub(crate) mod findings;
 pub(crate) mod node_warning;

@@ -25,7 +25,7 @@ use reqwest::Method;
 
 use check::check;
 use output::print_applied;
-pub(crate) use output::{check_live, print_written};
+pub(crate) use output::{print_awaited, print_written};
 
 use crate::arguments::{ApplyArguments, DiffArguments};
 use crate::changes::impact::{Checked, Confirms};
@@ -57,7 +57,7 @@ pub(crate) async fn run(client: &Client, arguments: &ApplyArguments) -> anyhow::
             .await;
     }
     checked.after_write(client, &mut response).await;
-    print_applied(&response, arguments)?;
+    print_applied(client, &response, arguments)?;
     arguments.impact.report(&response)
 }
 

@@ -3,26 +3,35 @@
 use std::collections::BTreeMap;
 use std::iter;
 
-use anyhow::bail;
-use raftgate_api::{Change, MemberLive, OperationCounts, ResourceResult, WriteResult};
+use raftgate_api::{Change, OperationCounts, ResourceResult, WriteResult};
 
 use crate::arguments::ApplyArguments;
+use crate::client::Client;
+use crate::output::confirmation::print_live;
 use crate::output::findings::print_findings;
-use crate::output::print::{DIM, GOOD, WARN, note, or_dash, out, styled, warning};
+use crate::output::print::{DIM, GOOD, WARN, note, out, styled};
 
 /// The maximum number of resources to list individually. Larger changes are printed as counts.
 const LINES_MAX: usize = 20;
 
 /// Prints the response to a write.
-///
-/// If `waited` is set, the write waited for all members. In that case, this function fails if a
-/// reachable member does not serve the write yet.
-pub(crate) fn print_written(response: &WriteResult, waited: bool) -> anyhow::Result<()> {
-    print(response, usize::MAX, waited)
+pub(crate) fn print_written(response: &WriteResult) {
+    print(response, usize::MAX);
+}
+
+/// Prints the response to a write. If the write has `waited` for all members, fails unless they have confirmed it.
+pub(crate) fn print_awaited(
+    client: &Client,
+    response: &WriteResult,
+    waited: bool,
+) -> anyhow::Result<()> {
+    print_written(response);
+    confirm(client, response, waited)
 }
 
 /// Prints the response to `apply`. Large changes are summarised unless `--verbose` is set.
 pub(super) fn print_applied(
+    client: &Client,
     response: &WriteResult,
     arguments: &ApplyArguments,
 ) -> anyhow::Result<()> {
@@ -33,11 +42,23 @@ pub(super) fn print_applied(
         } else {
             LINES_MAX
         },
-        arguments.wait,
+    );
+    confirm(client, response, arguments.wait)
+}
+
+fn confirm(client: &Client, response: &WriteResult, waited: bool) -> anyhow::Result<()> {
+    if !waited {
+        return Ok(());
+    }
+    let members = response.members.as_deref().unwrap_or_default();
+    print_live(
+        members,
+        client.skipped_nodes(),
+        &format!("revision {}", response.revision),
     )
 }
 
-fn print(response: &WriteResult, lines_max: usize, waited: bool) -> anyhow::Result<()> {
+fn print(response: &WriteResult, lines_max: usize) {
     print_findings(response);
     for finding in response
         .findings
@@ -51,12 +72,6 @@ fn print(response: &WriteResult, lines_max: usize, waited: bool) -> anyhow::Resu
         ));
     }
     lines(response, lines_max).iter().for_each(out);
-    if waited {
-        let subject = format!("revision {}", response.revision);
-        check_live(response.live, response.members.as_deref(), &subject)
-    } else {
-        Ok(())
-    }
 }
 
 fn lines(response: &WriteResult, lines_max: usize) -> Vec<String> {
@@ -104,7 +119,7 @@ fn lines(response: &WriteResult, lines_max: usize) -> Vec<String> {
         "revision {revision}{}",
         if changed { "" } else { " (nothing changed)" }
     ));
-    // If `members` is present, the request waited for all members, and `check_live` reports on
+    // If `members` is present, the request waited for all members, and `confirm` reports on
     // them.
     if response.live == Some(false) && response.members.is_none() {
         lines.push(styled(
@@ -154,58 +169,6 @@ fn counts<'a>(words: impl Iterator<Item = &'a str>) -> String {
         .map(|(word, count)| format!("{count} {word}"))
         .collect::<Vec<_>>()
         .join(", ")
-}
-
-/// Prints how many members serve a write, and fails if a reachable member does not serve it yet.
-/// `subject` names the write in the error.
-pub(crate) fn check_live(
-    live: Option<bool>,
-    members: Option<&[MemberLive]>,
-    subject: &str,
-) -> anyhow::Result<()> {
-    let members = members.unwrap_or_default();
-    let behind: Vec<String> = members
-        .iter()
-        .filter(|member| !member.live)
-        .map(|member| {
-            format!(
-                "node {}: at revision {}, {}",
-                member.id,
-                or_dash(member.revision),
-                or_dash(member.reason.as_ref())
-            )
-        })
-        .collect();
-    if live == Some(true) {
-        out(format!(
-            "live on {} of {} members",
-            members.len() - behind.len(),
-            members.len()
-        ));
-        behind.iter().for_each(out);
-        return Ok(());
-    }
-    let down = members
-        .iter()
-        .filter(|member| member.silent == Some(true))
-        .count();
-    if down > 0 && down == behind.len() {
-        behind.iter().for_each(|member| {
-            warning(&format!(
-                "{member}; it will receive the change when it recovers"
-            ))
-        });
-        out(format!(
-            "live on {} of {} members",
-            members.len() - down,
-            members.len()
-        ));
-        return Ok(());
-    }
-    bail!(
-        "{subject} was committed, but not every member serves it yet\n  {}",
-        behind.join("\n  ")
-    )
 }
 
 #[cfg(test)]
@@ -318,32 +281,6 @@ mod tests {
         assert_eq!(
             lines(&dry, LINES_MAX),
             ["30 resources would change: 29 created, 1 deleted"]
-        );
-    }
-
-    #[test]
-    fn a_lagging_member_is_an_error_only_with_wait() {
-        let behind = json!({"revision": 7, "live": false, "results": [], "members": [
-            {"id": 1, "revision": 7, "live": true, "reason": null},
-            {"id": 3, "revision": 5, "live": false, "reason": "no answer for 1 s"}]});
-        let message = print_written(&parsed(&behind), true)
-            .unwrap_err()
-            .to_string();
-        assert!(
-            message.contains("revision 7 was committed")
-                && message.contains("node 3: at revision 5, no answer"),
-            "{message}"
-        );
-        assert!(!message.contains("node 1"), "{message}");
-        assert!(print_written(&parsed(&behind), false).is_ok());
-        assert!(
-            print_written(
-                &parsed(
-                    &json!({"revision": 7, "live": true, "members": [{"id": 1, "live": true}]})
-                ),
-                true
-            )
-            .is_ok()
         );
     }
 }

@@ -19,7 +19,7 @@ use self::shares::Share;
 use crate::arguments::{ImpactArguments, RouteArguments};
 use crate::changes::impact::{Checked, Confirms};
 use crate::client::{CallError, Client, with_query};
-use crate::configure::apply::print_written;
+use crate::configure::apply::print_awaited;
 use crate::configure::stored::{add_if_unchanged, find, put};
 use crate::output::node_warning::in_flags;
 use crate::output::print::out;
@@ -145,7 +145,7 @@ pub(crate) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
                 }
                 checked.after_write(client, &mut written).await;
                 parts.iter().for_each(out);
-                print_written(&written, waits)?;
+                print_awaited(client, &written, waits)?;
                 return arguments.impact.report(&written);
             }
         }
