@@ -1,6 +1,6 @@
 //! The responses of a trial's two groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use super::outcome::{Outcome, Outcomes};
 pub const ROUTES_MAX: usize = 50;
 /// The number of cohorts that one worker tells apart. Further ones are merged by route.
 const COHORTS_MAX: usize = 50;
-/// The number of sets into which the clients with a cookie are divided.
+/// The number of sets into which the cookies are divided, and likewise the addresses.
 const CLIENT_SETS: u32 = 16;
 
 /// The place of a request in a trial's counts.
@@ -25,6 +25,11 @@ pub struct Seat {
     pub cohort: String,
     /// The random number in the client's cookie.
     pub client: Option<u32>,
+    /// The hash of the client's address.
+    pub address: u32,
+    /// Whether the group comes from a cookie or a session. The client may then have drawn until it
+    /// got that group.
+    pub is_pinned: bool,
 }
 
 /// A group of requests. Its number is its index in the pairs of counts.
@@ -145,6 +150,21 @@ pub struct Tally {
     /// The part of these counts for each set of clients with a cookie.
     #[serde(default)]
     pub clients: BTreeMap<u32, Tally>,
+    /// The part of these counts for each set of addresses.
+    #[serde(default)]
+    pub addresses: BTreeMap<u32, AddressCounts>,
+    /// The hashes of each worker's first two addresses, which show whether there are several.
+    #[serde(default)]
+    pub senders: BTreeSet<u32>,
+}
+
+/// The counts of one set of addresses.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddressCounts {
+    /// The requests whose group was random.
+    drawn: Tally,
+    /// The requests whose group came from a cookie or a session.
+    pinned: Tally,
 }
 
 impl Tally {
@@ -177,33 +197,85 @@ impl Tally {
         if let Some(client) = seat.client {
             count(self.clients.entry(client % CLIENT_SETS).or_default());
         }
+        let of_address = self
+            .addresses
+            .entry(seat.address % CLIENT_SETS)
+            .or_default();
+        count(if seat.is_pinned {
+            &mut of_address.pinned
+        } else {
+            &mut of_address.drawn
+        });
+        if self.senders.len() < 2 {
+            self.senders.insert(seat.address);
+        }
     }
 
-    /// Returns the counts without each set of clients in turn. A verdict must hold for all of them, so that
-    /// one cookie cannot decide it.
+    /// Returns the counts without each set of cookies or addresses in turn. A verdict must hold for
+    /// all of them, so that no client can decide it by sending its requests to one group.
+    ///
+    /// Requests with a random group always count, because they reach both groups alike.
     pub fn without_each_client(&self) -> impl Iterator<Item = Tally> {
+        let pinned = self.separate_addresses().map(|set| &set.pinned);
+        let parts = Vec::from_iter(self.clients.values().chain(pinned));
         // Nor can a client hide the trial's failures behind its own.
-        let failures = |client: &&Tally| {
-            client.groups[Group::Control as usize].sum(|response| response != Response::GOOD)
+        let failures = |tally: &Tally| {
+            tally.groups[Group::Control as usize].sum(|response| response != Response::GOOD)
         };
-        let loudest = self.clients.values().max_by_key(failures).filter(|client| {
-            2 * failures(client)
-                > self.groups[Group::Control as usize].sum(|response| response != Response::GOOD)
+        let loudest = parts.iter().max_by_key(|part| failures(part));
+        let mut all = self.totals();
+        if let Some(part) = loudest.filter(|part| 2 * failures(part) > failures(self)) {
+            all.remove(part, Group::Control);
+        }
+        all.without_each(parts)
+    }
+
+    /// Works like [`Tally::without_each_client`], but first removes all requests of the busiest set
+    /// of addresses, whose flood could hide the failures of the others. Returns nothing if there is
+    /// only one address.
+    pub fn without_busiest_address(&self) -> impl Iterator<Item = Tally> {
+        let mut sets = Vec::from_iter(self.separate_addresses());
+        sets.sort_by_cached_key(|set| {
+            let groups = set.drawn.groups.iter().chain(&set.pinned.groups);
+            groups.map(Counts::requests).fold(0, u64::saturating_add)
         });
-        let clients = [None].into_iter().chain(self.clients.values().map(Some));
-        clients.map(move |client| {
-            let mut rest = Tally {
-                groups: self.groups.clone(),
-                routes: self.routes.clone(),
-                cohorts: self.cohorts.clone(),
-                clients: BTreeMap::new(),
-            };
-            client
-                .into_iter()
-                .for_each(|client| rest.remove(client, Group::Trial));
-            loudest
-                .into_iter()
-                .for_each(|client| rest.remove(client, Group::Control));
+        let rests = sets.pop().map(|busiest| {
+            let mut others = self.totals();
+            for group in [Group::Trial, Group::Control] {
+                others.remove(&busiest.drawn, group);
+                others.remove(&busiest.pinned, group);
+            }
+            let pinned = sets.iter().map(|set| &set.pinned);
+            others.without_each(self.clients.values().chain(pinned).collect())
+        });
+        rests.into_iter().flatten()
+    }
+
+    /// Returns the sets of addresses, unless one address has sent all requests. That one is a load
+    /// balancer or the only user, and there is no other evidence.
+    fn separate_addresses(&self) -> impl Iterator<Item = &AddressCounts> {
+        self.addresses.values().filter(|_| self.senders.len() > 1)
+    }
+
+    /// Returns the counts without their parts.
+    fn totals(&self) -> Tally {
+        Tally {
+            groups: self.groups.clone(),
+            routes: self.routes.clone(),
+            cohorts: self.cohorts.clone(),
+            ..Tally::default()
+        }
+    }
+
+    /// Returns these counts, and then the counts without the trial group of each part.
+    fn without_each(self, mut parts: Vec<&Tally>) -> impl Iterator<Item = Tally> {
+        parts.retain(|part| part.groups[Group::Trial as usize].requests() > 0);
+        let parts = [None].into_iter().chain(parts.into_iter().map(Some));
+        parts.map(move |part| {
+            let mut rest = self.clone();
+            if let Some(part) = part {
+                rest.remove(part, Group::Trial);
+            }
             rest
         })
     }
@@ -265,6 +337,12 @@ impl AddAssign<&Tally> for Tally {
         for (set, tally) in &other.clients {
             *self.clients.entry(*set).or_default() += tally;
         }
+        for (set, counts) in &other.addresses {
+            let own = self.addresses.entry(*set).or_default();
+            own.drawn += &counts.drawn;
+            own.pinned += &counts.pinned;
+        }
+        self.senders.extend(&other.senders);
         for (route, groups) in &other.routes {
             add(self.routes.entry(route.clone()).or_default(), groups);
         }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
-pub use self::counts::{Class, Counts, Group, ROUTES_MAX, Response, Seat, Tally};
+pub use self::counts::{AddressCounts, Class, Counts, Group, ROUTES_MAX, Response, Seat, Tally};
 pub use self::outcome::{Media, Outcome, Outcomes, Sender, Share, Symptom};
 
 pub use self::settings::{Expectation, Settings, parse_share, percentage};

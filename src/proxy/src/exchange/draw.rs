@@ -2,25 +2,30 @@
 //!
 //! A page and its files must come from one version. A client that loads a page therefore gets a cookie with
 //! its random number and the share at that time, so it changes its table only with another page.
+//! The cookie is signed, so that a client cannot write its own group into it.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use http::header::{ACCEPT, CACHE_CONTROL, REFERER, SET_COOKIE};
+use http::header::{ACCEPT, REFERER, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Uri};
 use raftgate_base::time;
 use raftgate_model::cookies;
 use raftgate_model::header_value;
+use raftgate_model::spec::{SESSION_KEY, client_network};
 use raftgate_model::trial::{COOKIE_PREFIX, Group, Seat, TrialId};
 use raftgate_table::samples::Cohort;
 use raftgate_table::trial::FIRST_SHARE;
 use raftgate_table::{AcceptedRoutes, CompiledRule, Matched, RequestView, Snapshot};
+use siphasher::sip::SipHasher24;
 
 use super::Exchange;
-use super::policies::login::renewal::OF_CDNS;
 use super::prepare::session::Session;
+use crate::message::headers::forbid_storing;
+use crate::worker::trials::Part;
 
 /// The rule of a request, or the table that has none for it.
-type Found = Result<Matched, Arc<Snapshot>>;
+pub(super) type Found = Result<Matched, Arc<Snapshot>>;
 
 fn rule_of(found: &Found) -> Option<&CompiledRule> {
     found.as_ref().ok().map(|matched| &*matched.rule)
@@ -34,25 +39,44 @@ struct Ticket {
 }
 
 impl Ticket {
-    fn of_cookie(headers: &HeaderMap, trial: TrialId) -> Option<Ticket> {
+    /// Reads the cookie, unless the cluster has not issued it.
+    fn of_cookie(headers: &HeaderMap, trial: TrialId, table: &Snapshot) -> Option<Ticket> {
         cookies::all(headers)
             .flat_map(str::from_utf8)
             .find_map(|cookie| {
                 let (id, value) = cookie.trim().strip_prefix(COOKIE_PREFIX)?.split_once('=')?;
-                let (number, share) = value.split_once('.').filter(|_| id.parse() == Ok(trial))?;
-                Some(Ticket {
-                    number: number.parse().ok()?,
-                    share: share.parse().ok()?,
-                })
+                let mut parts = (id.parse() == Ok(trial)).then(|| value.split('.'))?;
+                let ticket = Ticket {
+                    number: parts.next()?.parse().ok()?,
+                    share: parts.next()?.parse().ok()?,
+                };
+                let sent = parts.next().and_then(|tag| tag.parse().ok());
+                let is_valid = ticket.tag(trial, table).is_none_or(|tag| sent == Some(tag));
+                is_valid.then_some(ticket)
             })
     }
 
-    fn cookie(self, trial: TrialId) -> Option<HeaderValue> {
+    fn cookie(self, trial: TrialId, table: &Snapshot) -> Option<HeaderValue> {
         let Ticket { number, share } = self;
+        let tag = self
+            .tag(trial, table)
+            .map_or_else(String::new, |tag| format!(".{tag}"));
         header_value(format!(
-            "{COOKIE_PREFIX}{trial}={number}.{share}; Path=/; Max-Age=3600; HttpOnly; SameSite=Lax"
+            "{COOKIE_PREFIX}{trial}={number}.{share}{tag}; Path=/; Max-Age=3600; HttpOnly; SameSite=Lax"
         ))
         .ok()
+    }
+
+    /// Returns the signature. There is none while members of 0.7.0, which cannot read a signed cookie,
+    /// may get the page's files.
+    fn tag(self, trial: TrialId, table: &Snapshot) -> Option<u64> {
+        let key = table
+            .status()
+            .get(SESSION_KEY)
+            .filter(|_| table.is_upgraded())?;
+        // No input of a session's token has this length.
+        let input = [trial.0, self.number, self.share.into()].map(u32::to_be_bytes);
+        Some(SipHasher24::new_with_key(key.first_chunk()?).hash(input.as_flattened()))
     }
 
     /// Returns the group. The groups grow from opposite ends, so no client leaves one.
@@ -69,6 +93,16 @@ impl Ticket {
 /// Returns a request's random number for one trial. It stays the same if the request is matched again.
 fn drawn(seed: u32, trial: TrialId) -> u32 {
     fastrand::Rng::with_seed(u64::from(seed) << 32 | u64::from(trial.0)).u32(..)
+}
+
+/// Returns a number for the client's address or IPv6 network, which is the same on all nodes.
+fn hash_of(address: IpAddr, trial: TrialId) -> u32 {
+    let hasher = SipHasher24::new_with_keys(trial.0.into(), 0);
+    let hash = match client_network(address) {
+        IpAddr::V4(address) => hasher.hash(&address.octets()),
+        IpAddr::V6(network) => hasher.hash(&network.octets()),
+    };
+    hash as u32
 }
 
 fn loads_page(headers: &HeaderMap) -> bool {
@@ -97,15 +131,15 @@ fn page_of(request: &RequestView<'_>) -> Option<Uri> {
     }
 }
 
-/// Adds the cookies of trials to a response, which shared caches must then not store.
+/// Adds the cookies of trials to a response. No cache may store those, or any response of a trial's
+/// table, which would reach the other clients and outlast an abort.
 #[cold]
-pub(super) fn set_cookies(cookies: &[HeaderValue], headers: &mut HeaderMap) {
-    for cookie in cookies {
+pub(super) fn mark_response(part: &Part, headers: &mut HeaderMap) {
+    for cookie in &part.cookies {
         headers.append(SET_COOKIE, cookie.clone());
-        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        for name in OF_CDNS {
-            headers.remove(name);
-        }
+    }
+    if part.served_by.is_some() || !part.cookies.is_empty() {
+        forbid_storing(headers);
     }
 }
 
@@ -141,7 +175,7 @@ pub(super) fn find_among_trials(
             continue;
         }
         let is_page = loads_page(request.headers);
-        let sent = Ticket::of_cookie(request.headers, tried.trial.id);
+        let sent = Ticket::of_cookie(request.headers, tried.trial.id, table);
         let affects = |page: Uri| {
             let page = RequestView {
                 path: page.path(),
@@ -175,19 +209,20 @@ pub(super) fn find_among_trials(
         if !tried.affects(table, rules, request.listener) {
             continue;
         }
+        let address = hash_of(record.client(), tried.trial.id);
         let part = record.trial.get_or_insert_default();
         if is_page && sent != Some(ticket) {
-            part.cookies.extend(ticket.cookie(tried.trial.id));
+            part.cookies.extend(ticket.cookie(tried.trial.id, table));
         }
         // Moving a session to the other table would end it.
-        let group = match (
+        let (group, is_pinned) = match (
             has_session(&current),
             has_session(&candidate),
             ticket.group(),
         ) {
-            (Some(_), None, _) => Group::Control,
-            (None, Some(_), _) => Group::Trial,
-            (_, _, Some(group)) => group,
+            (Some(_), None, _) => (Group::Control, true),
+            (None, Some(_), _) => (Group::Trial, true),
+            (_, _, Some(group)) => (group, sent.is_some()),
             (_, _, None) => continue,
         };
         let seat = Seat {
@@ -204,6 +239,8 @@ pub(super) fn find_among_trials(
             )
             .to_string(),
             client: sent.map(|sent| sent.number / 100),
+            address,
+            is_pinned,
         };
         let is_tried = group == Group::Trial;
         part.served_by = is_tried.then_some(tried.trial.id);

@@ -2,6 +2,9 @@
 //!
 //! These facts become [computed headers](Subject), which stay in the request until its decision is made. A body is
 //! read before any guard has run, so it has a limit, a deadline and a budget.
+//!
+//! A request gets its group in a trial before the fields that only the trial needs are read. Other requests therefore
+//! never wait for them, and a request that stalls meanwhile counts against the trial.
 
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -36,7 +39,7 @@ impl Exchange<'_> {
     #[inline(never)]
     pub(super) fn examine<'a>(
         &'a mut self,
-        mut table: Arc<Snapshot>,
+        table: Arc<Snapshot>,
         request: &'a mut Incoming,
         admitted: &'a Admitted<'_>,
     ) -> LocalBoxFuture<'a, Result<Matched, ProxyError>> {
@@ -48,33 +51,56 @@ impl Exchange<'_> {
                 client,
                 !request.body.is_end_stream(),
             );
-            let wanted = |table: &Snapshot, request: &Incoming| {
-                let view = admitted.view(&request.head);
-                WantedFields::of(
-                    table,
-                    admitted.routes(),
-                    &view,
-                    admitted.options.body_bytes_max,
-                )
-            };
-            let mut read = Ok(());
-            if let Some(fields) = wanted(&table, request) {
-                let start = time::now();
-                read = self.read_fields(request, &fields, client).await;
-                self.record.note_buffered_upload(start);
-                // A slow client must not keep the guards of an old table. Further fields need no wait.
-                table = self.connection.worker().live.load();
-                if let Some(further) = wanted(&table, request).filter(|_| read.is_ok()) {
-                    read = self.read_fields(request, &further, client).await;
-                }
+            let (table, mut read) = self.read_for(table, request, admitted, client).await;
+            let mut matched = self.find_rule(table, &request.head, admitted)?;
+            if read.is_ok() && matched.lacks_fields(&request.head.headers) {
+                let table;
+                (table, read) = self
+                    .read_for(matched.snapshot, request, admitted, client)
+                    .await;
+                matched = self.find_rule_again(table, &request.head, admitted)?;
             }
-            let matched = self.find_rule(table, &request.head, admitted)?;
-            // Only a trial may have needed the fields, and its refusals must not reach other requests.
+            // The rule that needed the fields may be absent from the request's table.
             if matched.lacks_fields(&request.head.headers) {
                 read?;
             }
             Ok(matched)
         })
+    }
+
+    /// Reads the fields that `table` needs. Returns the version of that table in which to match, which is the current
+    /// table if its trial has ended meanwhile.
+    async fn read_for(
+        &mut self,
+        table: Arc<Snapshot>,
+        request: &mut Incoming,
+        admitted: &Admitted<'_>,
+        client: Option<IpAddr>,
+    ) -> (Arc<Snapshot>, Result<(), ProxyError>) {
+        let wanted = |table: &Snapshot, request: &Incoming| {
+            let view = admitted.view(&request.head);
+            WantedFields::of(
+                table,
+                admitted.routes(),
+                &view,
+                admitted.options.body_bytes_max,
+            )
+        };
+        let Some(fields) = wanted(&table, request) else {
+            return (table, Ok(()));
+        };
+        let start = time::now();
+        let mut read = self.read_fields(request, &fields, client).await;
+        self.record.note_buffered_upload(start);
+        // A slow client must not keep the guards of an old table. Further fields need no wait.
+        let live = self.connection.worker().live.load();
+        let mut trials = live.trial_tables().iter();
+        let own = trials.find(|tried| Some(tried.trial.id) == table.trial());
+        let table = Arc::clone(own.map_or(&live, |tried| &tried.table));
+        if let Some(further) = wanted(&table, request).filter(|_| read.is_ok()) {
+            read = self.read_fields(request, &further, client).await;
+        }
+        (table, read)
     }
 
     /// Adds the headers of the wanted fields. Even after an error, the request has its whole body.

@@ -10,7 +10,7 @@ use raftgate_table::{Matched, RequestView, Snapshot};
 
 use super::Exchange;
 use super::admit::Admitted;
-use super::draw::find_among_trials;
+use super::draw::{Found, find_among_trials};
 use crate::message::error::ProxyError;
 use crate::worker::sampler::PendingShape;
 
@@ -76,9 +76,32 @@ impl Exchange<'_> {
                 draw.filter(|_| table.trial().is_none()),
             );
         }
+        self.accept(found, &request)
+    }
+
+    /// Matches a request again in the table of its group, once its body has been read.
+    pub(super) fn find_rule_again(
+        &mut self,
+        table: Arc<Snapshot>,
+        head: &request::Parts,
+        admitted: &Admitted<'_>,
+    ) -> Result<Matched, ProxyError> {
+        let request = admitted.view(head);
+        let revision = table.revision;
+        if let Some(part) = &mut self.record.trial {
+            part.served_by = table.trial();
+        }
+        let found = table.answer_among(admitted.routes(), &request);
+        self.record.note_rule(revision, found.as_ref().ok());
+        self.accept(found, &request)
+    }
+
+    /// Returns the rule, or the error for a request without one.
+    #[inline(always)]
+    fn accept(&mut self, found: Found, request: &RequestView<'_>) -> Result<Matched, ProxyError> {
         let matched = found.map_err(|table| {
-            connection.worker().metrics.route_misses.inc();
-            self.pass.response_headers.note_places(&table, &request);
+            self.connection.worker().metrics.route_misses.inc();
+            self.pass.response_headers.note_places(&table, request);
             ProxyError::no_route()
         })?;
         KnownBug::crash_on_poison("serving", matched.rule.route.as_str());

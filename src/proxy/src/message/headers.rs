@@ -1,7 +1,7 @@
 //! Removes, checks and adds the headers of forwarded messages.
 
 use http::header::{
-    CONNECTION, CONTENT_LENGTH, EXPECT, MAX_FORWARDS, TE, TRANSFER_ENCODING, UPGRADE,
+    CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, EXPECT, MAX_FORWARDS, TE, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version, request};
 use raftgate_model::client_info;
@@ -19,6 +19,29 @@ pub(crate) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-i
 pub(crate) const RAFTGATE_REVISION: HeaderName = HeaderName::from_static("raftgate-revision");
 /// The maximum size of a client's request ID. Longer IDs are replaced.
 const REQUEST_ID_BYTES_MAX: usize = 256;
+
+/// Keeps every cache from storing a response, including the CDNs that prefer a header of their own.
+pub(crate) fn forbid_storing(headers: &mut HeaderMap) {
+    let is_of_cdn = |name: &&HeaderName| {
+        // RFC 9213 names such headers after `CDN-Cache-Control`.
+        name.as_str().ends_with("-cache-control")
+            || matches!(
+                name.as_str(),
+                "surrogate-control" | "edge-control" | "x-accel-expires"
+            )
+    };
+    for name in Vec::from_iter(headers.keys().filter(is_of_cdn).cloned()) {
+        headers.remove(name);
+    }
+    let lines = headers.get_all(CACHE_CONTROL).iter();
+    let mut directives = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+    let value = if directives.any(|text| text.trim_ascii().eq_ignore_ascii_case(b"no-transform")) {
+        "no-store, no-transform"
+    } else {
+        "no-store"
+    };
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static(value));
+}
 
 /// Removes hop-by-hop headers (RFC 9110 §7.6.1) and the gateway's reserved headers from a request
 /// or response.

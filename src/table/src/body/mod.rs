@@ -114,7 +114,7 @@ impl Matched {
 }
 
 impl WantedFields {
-    /// Returns the unread fields of the rules that could win, in `table` or in a trial. The request must be
+    /// Returns the unread fields of the rules that could win in `table`. The request must be
     /// [described](Subject::describe), and `of_listener` is the listener's limit for a body.
     pub fn of(
         table: &Snapshot,
@@ -123,27 +123,20 @@ impl WantedFields {
         of_listener: Option<u64>,
     ) -> Option<WantedFields> {
         let mut wanted = WantedFields::default();
-        for table in table
-            .trial_tables
-            .iter()
-            .map(|tried| &*tried.table)
-            .chain([table])
-        {
-            table.check_winners(routes, request, |candidate| {
-                let limit = candidate.rule.rule.max_request_body().or(of_listener);
-                wanted.bytes_max = wanted
-                    .bytes_max
-                    .max(limit.unwrap_or(u64::MAX))
-                    .min(BYTES_MAX);
-                let fields = candidate.route_match().fields();
-                wanted.names.extend(
-                    fields
-                        .filter(|name| !request.headers.contains_key(*name))
-                        .cloned(),
-                );
-                None::<()>
-            });
-        }
+        table.check_winners(routes, request, |candidate| {
+            let limit = candidate.rule.rule.max_request_body().or(of_listener);
+            wanted.bytes_max = wanted
+                .bytes_max
+                .max(limit.unwrap_or(u64::MAX))
+                .min(BYTES_MAX);
+            let fields = candidate.route_match().fields();
+            wanted.names.extend(
+                fields
+                    .filter(|name| !request.headers.contains_key(*name))
+                    .cloned(),
+            );
+            None::<()>
+        });
         wanted
             .names
             .sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));

@@ -150,8 +150,9 @@ impl TrialRule<'_> {
             self.failure_of_status(&rest, is_final)
                 .or_else(|| self.failure_of_cohorts(&rest))
         };
-        let findings: Option<Vec<ExcessResponse>> = tally.without_each_client().map(find).collect();
-        findings?.into_iter().next()
+        let first = |findings: Option<Vec<ExcessResponse>>| findings?.into_iter().next();
+        first(tally.without_each_client().map(find).collect())
+            .or_else(|| first(tally.without_busiest_address().map(find).collect()))
     }
 
     /// Returns true if the trial has clearly fewer bad responses, so that a few requests suffice.

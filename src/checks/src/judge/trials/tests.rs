@@ -205,6 +205,8 @@ fn tally_of(lines: &[(Group, Outcome, u32, u32)]) -> Tally {
                 route: "r".into(),
                 cohort: "GET /".into(),
                 client: number.checked_rem(clients),
+                address: 0,
+                is_pinned: clients > 0,
             };
             tally.note_outcome(&seat, None, outcome);
         }
@@ -321,5 +323,91 @@ fn one_cookie_decides_nothing_and_unequal_groups_are_compared_by_share() {
             fails,
             "{lines:?}"
         );
+    }
+}
+
+#[test]
+fn one_address_neither_aborts_a_harmless_trial_nor_saves_a_harmful_one() {
+    use Group::*;
+    // Each line has a group, a status, a number of requests, and the ranges of their addresses and
+    // cookies. The address 99 is the loud one.
+    type Line = (Group, u16, u32, std::ops::Range<u32>, std::ops::Range<u32>);
+    let harm: Line = (Trial, 404, 60, 0..10, 0..10);
+    let cases: [(&str, Vec<Line>, bool); 8] = [
+        (
+            "collected cookies",
+            vec![(Trial, 404, 600, 99..100, 0..60)],
+            false,
+        ),
+        (
+            "collected cookies of both groups",
+            vec![
+                (Trial, 404, 600, 99..100, 0..60),
+                (Control, 404, 9000, 99..100, 0..1),
+            ],
+            false,
+        ),
+        (
+            "one shared cookie",
+            vec![(Trial, 404, 600, 0..60, 0..1)],
+            false,
+        ),
+        ("many visitors", vec![harm.clone()], true),
+        (
+            "one client with random groups",
+            vec![(Trial, 404, 60, 99..100, 0..0)],
+            true,
+        ),
+        (
+            "failures in the control group",
+            vec![harm.clone(), (Control, 404, 600, 99..100, 0..60)],
+            true,
+        ),
+        (
+            "failures in both groups",
+            vec![
+                harm.clone(),
+                (Trial, 404, 9000, 99..100, 0..0),
+                (Control, 404, 9000, 99..100, 0..0),
+            ],
+            true,
+        ),
+        (
+            "successes in both groups",
+            vec![
+                harm,
+                (Trial, 200, 20_000, 99..100, 0..0),
+                (Control, 200, 20_000, 99..100, 0..0),
+            ],
+            true,
+        ),
+    ];
+    for (name, lines, fails) in cases {
+        let usual = [Trial, Control].map(|group| (group, 200, 300, 0..10, 0..0));
+        let mut tally = Tally::default();
+        for (group, status, count, addresses, cookies) in lines.into_iter().chain(usual) {
+            // Each line comes from another worker.
+            let mut own = Tally::default();
+            let outcome = Outcome {
+                response: Response::of(status, false),
+                ..Outcome::default()
+            };
+            for (number, address) in (0..count).zip(addresses.cycle()) {
+                let seat = Seat {
+                    group,
+                    route: "r".into(),
+                    cohort: "GET /".into(),
+                    client: number.checked_rem(cookies.end),
+                    address,
+                    is_pinned: !cookies.is_empty(),
+                };
+                own.note_outcome(&seat, None, outcome);
+            }
+            tally += &own;
+        }
+        for is_final in [false, true] {
+            let failure = TrialRule(&Settings::default()).failure(&tally, is_final);
+            assert_eq!(failure.is_some(), fails, "{name}");
+        }
     }
 }

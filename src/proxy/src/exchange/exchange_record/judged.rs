@@ -5,7 +5,7 @@ use raftgate_model::{Kind, Name, ResourceKey};
 use raftgate_table::AttachedPolicy;
 
 use super::ExchangeRecord;
-use crate::exchange::draw::set_cookies;
+use crate::exchange::draw::mark_response;
 
 impl ExchangeRecord {
     /// Returns true if the response is that of a backend, a file or the cache.
@@ -17,7 +17,7 @@ impl ExchangeRecord {
     #[cold]
     pub(crate) fn note_headers(&self, head: &mut http::Response<()>) {
         if let Some(part) = &self.trial {
-            set_cookies(&part.cookies, head.headers_mut());
+            mark_response(part, head.headers_mut());
         }
         if let Some(watched) = &self.watched {
             let status = self.outcome().status;

@@ -3,7 +3,7 @@
 //! The result replaces the request's cookies, so the policies see an ordinary session or none.
 //! [`super::renewals`] shares one call to the provider among all requests of a session.
 
-use http::header::{AUTHORIZATION, CACHE_CONTROL, COOKIE};
+use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use raftgate_model::header_value;
 use raftgate_table::policy::{Hidden, LOGIN_COOKIE_PREFIX, Sessions, hide};
@@ -13,14 +13,7 @@ use super::refresh::Current;
 use super::refusals::sessions_of;
 use super::renewals::renewal;
 use crate::exchange::Routed;
-
-/// The headers that override `Cache-Control` for some caches.
-pub(in crate::exchange) const OF_CDNS: [&str; 4] = [
-    "cdn-cache-control",
-    "cloudflare-cdn-cache-control",
-    "surrogate-control",
-    "x-accel-expires",
-];
+use crate::message::headers;
 
 /// The effects of the renewals on one exchange.
 #[derive(Default)]
@@ -59,10 +52,7 @@ pub(in crate::exchange) fn forbid_storing(cookie: &HeaderValue, headers: &mut He
         .as_bytes()
         .starts_with(LOGIN_COOKIE_PREFIX.as_bytes())
     {
-        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        for name in OF_CDNS {
-            headers.remove(name);
-        }
+        headers::forbid_storing(headers);
     }
 }
 

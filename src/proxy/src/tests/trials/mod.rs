@@ -1,5 +1,7 @@
 //! Tests the groups of a trial, and the state that its table shares with the current one.
 
+mod groups;
+
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +16,7 @@ use raftgate_model::{
     Chunk, Command, CommandBody, Kind, Name, Operation, ResourceKey, State, StatusChanges,
     Stored as _, Timestamp,
 };
-use raftgate_table::trial::{FIRST_SHARE, Trial};
+use raftgate_table::trial::Trial;
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 
@@ -52,7 +54,11 @@ impl Tried {
         current: &[(Kind, &str, Value)],
         changes: &[(Kind, &str, Value)],
     ) -> Tried {
-        let mut gateway = Gateway::start(ListenerOptions::default(), current);
+        let options = ListenerOptions {
+            trusted_proxies: vec![([127, 0, 0, 1].into(), 32)],
+            ..ListenerOptions::default()
+        };
+        let mut gateway = Gateway::start(options, current);
         let operations = changes.iter().map(|(kind, name, spec)| {
             let key = ResourceKey::new(*kind, Name::new(name).unwrap());
             match spec {
@@ -501,87 +507,6 @@ pub(super) fn a_change_that_does_not_compile_fails_the_trial() {
             .starts_with("Route \"r\" does not compile")
     );
     assert!(tried.gateway.live.load().trial_tables().is_empty());
-}
-
-#[test]
-fn a_client_that_loads_a_page_stays_in_its_group_and_still_uses_the_cache() {
-    let [old, new] = ["old", "new"].map(|body| responding(body, ""));
-    let cache = json!({"listeners": ["*"], "cache": {"defaultTtl": "1h"}});
-    let tried = Tried::start(
-        &[
-            (Service, "s", service(&[old.address])),
-            (Route, "r", route_to("s")),
-            (Policy, "p", cache),
-        ],
-        &[(Service, "s", service(&[new.address]))],
-    );
-    let pages = tried.send(40, "/", "Accept: text/html\r\n");
-    for version in ["old", "new"] {
-        let page = pages.iter().find(|page| page.ends_with(version)).unwrap();
-        assert_eq!(field(page, "cache-control"), Some("no-store"));
-        let (cookie, _) = field(page, "set-cookie").unwrap().split_once(';').unwrap();
-        let files = tried.send(20, "/app.js", &format!("Cookie: {cookie}\r\n"));
-        assert!(count(&files, version) == 20 && !files.concat().contains("set-cookie"));
-    }
-    assert_eq!([old.seen().len(), new.seen().len()], [2, 2]);
-    // The group has grown since this client's page.
-    let outside = "Cookie: raftgate-trial-00000007=20.10\r\n";
-    assert_eq!(count(&tried.send(1, "/app.js", outside), "old"), 1);
-    let page = tried
-        .send(1, "/", &format!("{outside}Accept: text/html\r\n"))
-        .concat();
-    assert!(page.ends_with("new") && page.contains("=20.50;"), "{page}");
-}
-
-#[test]
-fn a_page_from_before_step_2_gets_its_files_from_the_current_version() {
-    let [old, new] = ["old", "new"].map(|body| responding(body, ""));
-    let other = json!({"rules": [{
-        "matches": [{"path": {"type": "PathPrefix", "value": "/other"}}],
-        "backendRefs": [{"name": "other"}],
-    }]});
-    let tried = Tried::start(
-        &[
-            (Service, "s", service(&[old.address])),
-            (Service, "other", service(&[old.address])),
-            (Route, "r", route_to("s")),
-            (Route, "other", other),
-        ],
-        &[(Service, "s", service(&[new.address]))],
-    );
-    for (headers, takes_part) in [
-        ("", [true, true]),
-        ("Accept: text/html\r\n", [false, true]),
-        (
-            "Accept: text/html\r\nReferer: http://a.example/\r\n",
-            [false, true],
-        ),
-        ("Referer: http://a.example:81/a?b\r\n", [false, false]),
-        ("Sec-Fetch-Site: same-origin\r\n", [false, false]),
-        (
-            "Sec-Fetch-Site: same-origin\r\nReferer: https://cdn.example/\r\n",
-            [false, false],
-        ),
-        // These pages never get a cookie, so their files would never be tried.
-        ("Referer: http://a.example/other\r\n", [true, true]),
-        ("Referer: http://b.example/\r\n", [true, true]),
-        ("Referer: no address\r\n", [true, true]),
-        (
-            "Referer: http://a.example/\r\nSec-Fetch-Dest: empty\r\n",
-            [true, true],
-        ),
-        // This page came from a node that has got the larger share first.
-        (
-            "Referer: http://a.example/\r\nCookie: raftgate-trial-00000007=0.10\r\n",
-            [true, true],
-        ),
-    ] {
-        let is_tried = |share| {
-            let mut responses = (0..500).flat_map(|_| tried.send_at(share, 1, "/", headers));
-            responses.any(|response| response.ends_with("new"))
-        };
-        assert_eq!([FIRST_SHARE, 10].map(is_tried), takes_part, "{headers}");
-    }
 }
 
 #[test]
