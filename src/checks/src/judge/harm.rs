@@ -10,7 +10,7 @@ use crate::impact::HARM_SHARE_MIN;
 use itertools::Itertools as _;
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::trial::{Class, Outcome, Outcomes, Sender, Share, Symptom};
-use raftgate_model::{Kind, NodeId, ResourceKey, Revision, State};
+use raftgate_model::{Kind, NodeId, ResourceKey, Revision, State, Timestamp};
 use raftgate_table::samples::{Cohort, Way};
 
 use super::chance::by_chance;
@@ -32,6 +32,8 @@ const WARM_PERIOD: usize = 4;
 const NEW_SHARE_MIN: f64 = 0.3;
 /// The index of the period until which a backend must fail to raise a notice.
 const LASTING_PERIOD: usize = 5;
+/// The time after a revision within which a failure must begin to be its ended harm.
+const ONSET_MILLIS_MAX: u64 = 300_000;
 
 /// One symptom of the requests to one host after a revision.
 #[derive(Debug)]
@@ -89,6 +91,35 @@ impl Harm {
             && !self.is_dismissed
             && !has_problem
             && (self.is_blamed || is_large)
+    }
+
+    /// Returns true if this harm is the reason for a route's 5xx responses. Those began at `since`,
+    /// and the last one was in the revision `last`.
+    ///
+    /// A harm is known for an hour after its end, in which the route may fail for another reason.
+    pub fn explains(
+        &self,
+        route: &str,
+        since: Option<Timestamp>,
+        last: Revision,
+        state: &State,
+    ) -> bool {
+        let is_same_failure = || {
+            let mut causes = self.causes.iter().filter_map(|key| state.get(key));
+            let is_before_repair =
+                last <= self.revision || causes.any(|cause| last < cause.revision);
+            let times = since.zip(state.history_at(self.revision));
+            is_before_repair
+                && times
+                    .is_none_or(|(since, entry)| since <= entry.at.plus_millis(ONSET_MILLIS_MAX))
+        };
+        (self.is_blamed || self.endpoints.is_some())
+            && matches!(
+                self.symptom,
+                Symptom::Status(Class::ServerError) | Symptom::Broken
+            )
+            && self.routes.contains(route)
+            && (!self.is_over || is_same_failure())
     }
 }
 

@@ -7,7 +7,7 @@ use raftgate_checks::judge::harm::Harm;
 use raftgate_checks::{Cause, Fact, Finding, codes};
 use raftgate_controllers::members::Reports;
 use raftgate_model::schema::walk::references_in;
-use raftgate_model::trial::{Class, Ended, Running, Symptom, TrialId};
+use raftgate_model::trial::{Ended, Running, TrialId};
 use raftgate_model::{Kind, Name, NodeId, ResourceKey, Revision, State, Stored as _, Timestamp};
 use raftgate_observe::{Counts, FAILING_SHARE, Range};
 use raftgate_table::Snapshot;
@@ -75,27 +75,7 @@ pub(super) fn of_routes(
     let alerts = worst_first.filter_map(|((kind, name), total)| {
         let key = ResourceKey::new(kind.parse().ok()?, Name::in_effect(name).ok()?);
         let exists = name.contains(':') || state.get(&key).is_some();
-        let is_cause = |harm: &&Harm| {
-            (harm.is_blamed || harm.endpoints.is_some())
-                && matches!(
-                    harm.symptom,
-                    Symptom::Status(Class::ServerError) | Symptom::Broken
-                )
-                && harm.routes.contains(name)
-        };
-        exists.then(|| {
-            failing_route(
-                &key,
-                total,
-                harms
-                    .iter()
-                    .filter(is_cause)
-                    .min_by_key(|harm| (harm.is_over, !harm.is_blamed)),
-                reports.received.len(),
-                state,
-                client,
-            )
-        })
+        exists.then(|| failing_route(&key, total, harms, reports.received.len(), state, client))
     });
     alerts.collect()
 }
@@ -103,11 +83,19 @@ pub(super) fn of_routes(
 fn failing_route(
     key: &ResourceKey,
     total: RouteTotal,
-    cause: Option<&Harm>,
+    harms: &[Harm],
     node_count: usize,
     state: &State,
     client: &Principal,
 ) -> Finding {
+    let since = (total.failing_since).map(|seconds| Timestamp(seconds.saturating_mul(1000)));
+    let trial = since.and_then(|since| trial_at(state, key, since));
+    // The judge of revisions does not see a trial's requests, so those never revive an ended harm.
+    let cause = harms
+        .iter()
+        .filter(|harm| harm.explains(key.name.as_str(), since, total.failed_revision, state))
+        .filter(|harm| !harm.is_over || trial.is_none())
+        .min_by_key(|harm| (harm.is_over, !harm.is_blamed));
     let of_endpoints = cause.and_then(|harm| crate::judge::report::other_cause(harm, client));
     let cause = cause.filter(|harm| harm.is_blamed);
     let stored = related(state, key)
@@ -136,8 +124,6 @@ fn failing_route(
     }
     let percent = format!("{:.1}", total.counts.error_share() * 100.0);
     let current = cause.filter(|harm| !harm.is_over);
-    let since = (total.failing_since).map(|seconds| Timestamp(seconds.saturating_mul(1000)));
-    let trial = since.and_then(|since| trial_at(state, key, since));
     let nodes: Vec<NodeId> = total.failing_nodes.into_iter().collect();
     let (revision, advice) = current
         .map(|harm| crate::judge::report::advice(harm, state, client))

@@ -1,5 +1,6 @@
 //! Tests the judge of revisions in simulated time. The scenario `catalogue` has real nodes and clients.
 
+mod ended;
 mod world;
 
 use std::collections::BTreeSet;
