@@ -47,10 +47,7 @@ impl Tunnel {
             }
             Some(Ok(())) => {}
             Some(Err(error)) => tracing::debug!(%error, "tunnel ended"),
-            None => {
-                record.count_error("connection_timeout");
-                record.note_late_body("connection_timeout");
-            }
+            None => record.note_idle(),
         }
     }
 }

@@ -126,11 +126,17 @@ impl ExchangeRecord {
         }
     }
 
+    /// Records that a response or a tunnel has reached its idle limit.
+    #[cold]
+    pub(crate) fn note_idle(&mut self) {
+        self.note_late_body("idle_timeout");
+    }
+
     /// Records that the worker has ended the exchange, because it was idle or had to end.
     #[cold]
     pub(super) fn note_stall(&mut self) {
         match self.connection.must_end() {
-            None if self.status.as_u16() < 300 => self.note_late_body("idle_timeout"),
+            None if self.status.as_u16() < 300 => self.note_idle(),
             None => {}
             Some(cause) => self.note_ended_for(cause),
         }

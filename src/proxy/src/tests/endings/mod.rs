@@ -189,7 +189,7 @@ const CASES: &[(&str, &str, &[Step], &str)] = &[
         "broken endpoint 502 connection_terminated, counted"),
     ("WebSocket", "", &[Accept, Switch, Headers, Reset], "broken endpoint 502 connection_terminated, counted"),
     ("WebSocket", "", &[Accept, Switch, Headers, Leave, Receive(b"the end"), Close], "succeeded - 101"),
-    ("WebSocket", "idle", &[Accept, Switch, Headers, Wait], "abandoned client 408 connection_timeout"),
+    ("WebSocket", "idle", &[Accept, Switch, Headers, Wait], "abandoned client 408 idle_timeout"),
 ];
 
 fn documents(
