@@ -20,6 +20,7 @@ use raftgate_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use self::packed::Packed;
+pub(crate) use self::record::grpc_status_name;
 pub use self::record::{Fault, KeptAttempt, KeptRequest, describe_grpc_status};
 
 use super::{RequesterFilter, RouteFilter, TailFilter};

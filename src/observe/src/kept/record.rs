@@ -42,8 +42,15 @@ impl<'a> Fault<'a> {
 
 /// Describes a gRPC status by its number and its name.
 pub fn describe_grpc_status(status: u64) -> String {
-    let name = GRPC_STATUSES.split(' ').nth(status as usize);
-    format!("gRPC status {status} ({})", name.unwrap_or("invalid"))
+    format!(
+        "gRPC status {status} ({})",
+        grpc_status_name(status).unwrap_or("invalid")
+    )
+}
+
+/// Returns a name such as `NOT_FOUND`, unless the status is invalid.
+pub(crate) fn grpc_status_name(status: u64) -> Option<&'static str> {
+    GRPC_STATUSES.split(' ').nth(status as usize)
 }
 
 /// The names of the gRPC statuses, from 0 on.

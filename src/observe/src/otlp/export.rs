@@ -106,6 +106,8 @@ pub(super) struct Link {
     pub(super) successors: Mutex<Vec<Destination>>,
     /// The sign that the node stops, or has replaced these exporters.
     pub(super) stop: CancellationToken,
+    /// The sign that another exporter now pushes the same series of metrics.
+    pub(super) superseded: CancellationToken,
 }
 
 impl Link {

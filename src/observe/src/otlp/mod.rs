@@ -63,7 +63,7 @@ pub struct TraceOptions {
     pub sampled_per_million: u32,
     /// The `service.name` of all spans.
     pub service_name: String,
-    /// This node's ID, exported as `service.instance.id`.
+    /// This node's ID, exported as `raftgate.node`.
     pub node_id: u64,
 }
 
@@ -149,6 +149,8 @@ struct Shared {
     sampler: Sampler,
     propagators: Propagators,
     destinations: Vec<settings::Destination>,
+    /// Whether a variable sets `service.instance.id`.
+    has_fixed_instance: bool,
     link: Arc<Link>,
     _stop: DropGuard,
 }
@@ -175,11 +177,25 @@ impl<T> Queue<T> {
 }
 
 /// The exporter of a node, for as long as it is in use.
-#[derive(Debug, Default)]
-pub(crate) struct CurrentExport(Mutex<Weak<Shared>>);
+#[derive(Debug)]
+pub(crate) struct CurrentExport {
+    exporter: Mutex<Weak<Shared>>,
+    /// The random part of `service.instance.id`. Like the metrics' values, it survives a reload.
+    process: u64,
+}
+
+impl Default for CurrentExport {
+    fn default() -> CurrentExport {
+        CurrentExport {
+            exporter: Mutex::default(),
+            process: uuid::Uuid::new_v4().as_u64_pair().1,
+        }
+    }
+}
 
 impl Metrics {
-    /// Selects the exporter whose problems are reported. The former one sends its rest to the same collectors.
+    /// Selects the exporter whose problems are reported. The former one sends its remaining spans and
+    /// logs to the same collectors, and no more metrics, which could arrive after newer ones.
     pub fn set_exporter(&self, traces: Option<&Traces>) {
         if let Some((former, next)) = self.exporter().zip(traces) {
             former
@@ -188,19 +204,32 @@ impl Metrics {
                 .successors
                 .lock()
                 .clone_from(&next.0.destinations);
+            let mut destinations = next.0.destinations.iter();
+            if destinations.any(|destination| destination.signal == Signal::Metrics) {
+                former.0.link.superseded.cancel();
+            }
         }
-        *self.export.0.lock() = traces.map_or_else(Weak::new, |traces| Arc::downgrade(&traces.0));
+        *self.export.exporter.lock() =
+            traces.map_or_else(Weak::new, |traces| Arc::downgrade(&traces.0));
+    }
+
+    /// Records that the new process of a restart serves. If a variable gives both processes the same
+    /// `service.instance.id`, this one stops pushing metrics, so that each series has one writer.
+    pub fn hand_over_pushes(&self) {
+        if let Some(traces) = self.exporter().filter(|traces| traces.0.has_fixed_instance) {
+            traces.0.link.superseded.cancel();
+        }
     }
 
     /// Returns a sentence for each signal that does not fully reach its collector.
     pub fn export_problems(&self) -> Vec<String> {
-        let current = self.export.0.lock().upgrade();
+        let current = self.export.exporter.lock().upgrade();
         current.map_or_else(Vec::new, |shared| shared.link.problems(time::now()))
     }
 
     /// Returns the handle of the running exporter, if there is one.
     pub fn exporter(&self) -> Option<Traces> {
-        self.export.0.lock().upgrade().map(Traces)
+        self.export.exporter.lock().upgrade().map(Traces)
     }
 }
 
@@ -246,10 +275,11 @@ impl Traces {
             sampler: settings.sampler,
             propagators: settings.propagators,
             destinations: settings.destinations.clone(),
+            has_fixed_instance: settings.resource.contains_key(values::INSTANCE_ID),
             link: Arc::clone(&link),
             _stop: link.stop.clone().drop_guard(),
         };
-        let resource = values::resource(settings, node_id);
+        let resource = values::resource(settings, node_id, metrics.export.process);
         let mut work = Vec::new();
         for destination in &settings.destinations {
             let collector = collector::Collector::new(destination.clone(), load_tls);
@@ -270,7 +300,12 @@ impl Traces {
                 Signal::Metrics => {
                     let metrics = metrics.clone();
                     let gather = move || metrics::encode(&metrics);
-                    exporter.repeat(settings.metrics_interval, gather).boxed()
+                    let pushes = exporter.repeat(settings.metrics_interval, gather);
+                    let superseded = link.superseded.clone();
+                    superseded
+                        .run_until_cancelled_owned(pushes)
+                        .map(drop)
+                        .boxed()
                 }
             });
         }

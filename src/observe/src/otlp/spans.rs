@@ -13,6 +13,7 @@ use super::export::Record;
 use super::values::{any, attribute, nanos, number, seconds, text};
 use super::{Span, Trace};
 use crate::AccessEntry;
+use crate::kept::grpc_status_name;
 
 /// A part of a request.
 #[derive(Debug)]
@@ -47,6 +48,8 @@ pub struct Call {
     pub service: String,
     /// The endpoint's address, or an empty text if none was chosen.
     pub endpoint: String,
+    /// The URL at that endpoint without secrets, or an empty text.
+    pub url: String,
     /// The response's status, and the seconds until its headers arrived.
     pub response: Option<(u16, f64)>,
     /// The status with which a gRPC call has ended.
@@ -59,25 +62,36 @@ pub struct Call {
 struct Request<'a> {
     trace: Trace,
     known_methods: &'a [String],
-    /// The service and the method of a gRPC call.
-    rpc: Option<(&'a str, &'a str)>,
+    rpc: Option<Rpc>,
     start: u64,
     end: u64,
+}
+
+/// The method of a gRPC call.
+struct Rpc {
+    /// The name with its service, as in `package.Service/Method`.
+    method: String,
+    /// Whether the method exists. Clients choose the path, so only such a method names a span.
+    is_served: bool,
 }
 
 /// Returns the request's span, followed by those of its steps.
 pub(super) fn encode(mut span: Span, known_methods: &[String]) -> Vec<Record> {
     let end = nanos(span.ended);
     let entry = &span.entry;
-    // Clients choose the path, so only a served method names a span.
-    let is_served = !entry.route.is_empty() && entry.grpc_status != Some(12);
-    let rpc_path = (span.is_grpc && is_served).then(|| entry.path.clone());
+    let rpc = span.is_grpc.then(|| {
+        let method = entry.path.strip_prefix('/').unwrap_or(&entry.path);
+        Rpc {
+            method: method.to_owned(),
+            is_served: method.contains('/')
+                && !entry.route.is_empty()
+                && entry.grpc_status != Some(12),
+        }
+    });
     let request = Request {
         trace: span.trace,
         known_methods,
-        rpc: rpc_path
-            .as_ref()
-            .and_then(|path| path.strip_prefix('/')?.rsplit_once('/')),
+        rpc,
         start: end.saturating_sub((entry.duration * 1e9) as u64),
         end,
     };
@@ -128,10 +142,19 @@ impl Request<'_> {
     }
 
     fn describe_rpc(&self, span: &mut otlp::Span) {
-        if let Some((service, method)) = self.rpc {
-            span.name = format!("{service}/{method}");
-            span.attributes
-                .extend([text("rpc.service", service), text("rpc.method", method)]);
+        let Some(Rpc { method, is_served }) = &self.rpc else {
+            return;
+        };
+        span.attributes.push(text("rpc.system.name", "grpc"));
+        if *is_served {
+            span.name.clone_from(method);
+            span.attributes.push(text("rpc.method", method));
+        } else {
+            "grpc".clone_into(&mut span.name);
+            span.attributes.extend([
+                text("rpc.method", "_OTHER"),
+                text("rpc.method_original", method),
+            ]);
         }
     }
 
@@ -149,7 +172,8 @@ impl Request<'_> {
         self.name(&mut span, &request.method, request.pattern.as_deref());
         self.describe_rpc(&mut span);
         if let Some(error) = failure(&entry) {
-            let message = entry.error_detail.clone().unwrap_or_else(|| error.clone());
+            let cause = entry.error_detail.as_ref().or(entry.error.as_ref());
+            let message = cause.unwrap_or(&error).clone();
             fail(&mut span, error, message);
         }
         if let (Some(policy), Some(reason)) = (&entry.policy, &entry.refusal) {
@@ -193,8 +217,6 @@ impl Request<'_> {
             StepKind::Attempt(call) => {
                 self.describe_call(&mut span, call);
                 self.describe_rpc(&mut span);
-                span.attributes
-                    .extend(self.rpc.map(|_| text("rpc.system", "grpc")));
                 if *attempts > 0 {
                     span.attributes
                         .push(number("http.request.resend_count", *attempts));
@@ -227,6 +249,9 @@ impl Request<'_> {
             None if call.endpoint.is_empty() => {}
             None => all.push(text("server.address", call.endpoint)),
         }
+        if !call.url.is_empty() {
+            all.push(text("url.full", call.url));
+        }
         all.push(text("raftgate.service", call.service));
         if let Some((status, duration)) = call.response {
             all.push(number("http.response.status_code", status));
@@ -234,7 +259,7 @@ impl Request<'_> {
         }
         all.extend(
             call.grpc_status
-                .map(|status| number("rpc.grpc.status_code", status)),
+                .map(|status| text("rpc.status_code", grpc_name(status))),
         );
     }
 }
@@ -248,7 +273,7 @@ fn fail(span: &mut otlp::Span, kind: String, message: String) {
 }
 
 fn grpc_name(status: u8) -> String {
-    format!("{:?}", tonic::Code::from(i32::from(status)))
+    grpc_status_name(status.into()).map_or_else(|| status.to_string(), str::to_owned)
 }
 
 /// Returns the type of a failed request's error. Under the conventions for servers, a client's error
@@ -262,10 +287,8 @@ fn failure(entry: &AccessEntry) -> Option<String> {
     };
     match entry.counted_status.unwrap_or(entry.status) {
         status @ 500.. => Some(
-            entry
-                .error
-                .clone()
-                .or_else(of_grpc)
+            of_grpc()
+                .or_else(|| entry.error.clone())
                 .unwrap_or(status.to_string()),
         ),
 
@@ -316,7 +339,6 @@ fn add_details(all: &mut Vec<KeyValue>, request: &mut Span) {
         ("raftgate.side", entry.side),
         ("raftgate.cache", entry.cache),
         ("raftgate.cache_detail", entry.cache_detail),
-        ("rpc.system", request.is_grpc.then_some("grpc")),
     ];
     all.extend(
         texts
@@ -331,7 +353,7 @@ fn add_details(all: &mut Vec<KeyValue>, request: &mut Span) {
     all.extend(
         entry
             .grpc_status
-            .map(|status| number("rpc.grpc.status_code", status)),
+            .map(|status| text("rpc.status_code", grpc_name(status))),
     );
     all.extend(
         entry

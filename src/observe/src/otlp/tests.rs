@@ -381,3 +381,52 @@ fn pushed_metrics_have_sampled_gauges_and_separate_buckets() {
     assert!(format!("{:?}", data("raftgate_quotas_full")).contains("AsDouble(3.0)"));
     assert!(matches!(data("raftgate_log_dropped_total"), Data::Sum(sum) if sum.is_monotonic));
 }
+
+#[test]
+fn each_process_is_its_own_instance() {
+    let instance = |metrics: &Metrics, variables| {
+        let settings = settings(&ExportKeys::default(), variables);
+        let resource = values::resource(&settings, 1, metrics.export.process);
+        let mut attributes = resource.attributes.into_iter();
+        attributes
+            .find(|attribute| attribute.key == values::INSTANCE_ID)
+            .unwrap()
+    };
+    let [old, new] = [Metrics::new(), Metrics::new()];
+    assert_ne!(instance(&old, ""), instance(&new, ""));
+    assert_eq!(instance(&old, ""), instance(&old.clone(), ""));
+    assert_eq!(
+        instance(&old, "RESOURCE_ATTRIBUTES=service.instance.id=edge"),
+        values::text(values::INSTANCE_ID, "edge")
+    );
+}
+
+#[tokio::test]
+async fn an_exporter_stops_pushing_the_series_that_another_one_writes() {
+    let fixed = "RESOURCE_ATTRIBUTES=service.instance.id=edge";
+    for (variables, is_restart, keeps_pushing) in
+        [("", true, true), (fixed, true, false), ("", false, false)]
+    {
+        let collector = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let keys = ExportKeys {
+            signals: Some(vec![Signal::Metrics]),
+            ..file_with(&format!("http://{}/otlp", collector.local_addr().unwrap()))
+        };
+        let metrics = Metrics::new();
+        let start = || Traces::new(&settings(&keys, variables), 1, |_| unreachable!(), &metrics);
+        let (former, work) = start();
+        metrics.set_exporter(Some(&former));
+        if is_restart {
+            metrics.hand_over_pushes();
+        } else {
+            metrics.set_exporter(Some(&start().0));
+        }
+        // This starts the last push.
+        drop(former);
+        let has_pushed = tokio::select! {
+            () = work => false,
+            _ = collector.accept() => true,
+        };
+        assert_eq!(has_pushed, keeps_pushing, "{variables:?} {is_restart}");
+    }
+}

@@ -9,6 +9,8 @@ use opentelemetry_proto::tonic::resource::v1::Resource;
 
 use super::ExportSettings;
 
+pub(super) const INSTANCE_ID: &str = "service.instance.id";
+
 pub(super) fn any(value: Value) -> AnyValue {
     AnyValue { value: Some(value) }
 }
@@ -40,14 +42,17 @@ pub(super) fn nanos(time: SystemTime) -> u64 {
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Returns the description of this node.
-pub(super) fn resource(settings: &ExportSettings, node_id: u64) -> Resource {
+/// Returns the description of this node. Receivers tell series apart only by the service's name and
+/// instance, and other clusters and the old process of a restart have the same node ID. The instance
+/// therefore includes `process`, which is random.
+pub(super) fn resource(settings: &ExportSettings, node_id: u64, process: u64) -> Resource {
     let mut all = BTreeMap::from([
         (
             "service.version".to_owned(),
             env!("CARGO_PKG_VERSION").to_owned(),
         ),
-        ("service.instance.id".to_owned(), node_id.to_string()),
+        (INSTANCE_ID.to_owned(), format!("{node_id}-{process:016x}")),
+        ("raftgate.node".to_owned(), node_id.to_string()),
     ]);
     all.extend(settings.resource.clone());
     Resource {

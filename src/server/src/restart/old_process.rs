@@ -149,6 +149,7 @@ impl Server {
             pid = successor.pid(),
             "the new process serves, so this one drains"
         );
+        self.metrics.hand_over_pushes();
         drop((self.process, self.own_sockets));
         self.tasks.stop(End::WithProcess).await;
         let mut logouts = self.tasks.queued_logouts.lock().await;

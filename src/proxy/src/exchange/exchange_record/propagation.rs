@@ -28,25 +28,26 @@ pub(super) struct Context {
     pub(super) is_sampled: Option<bool>,
     /// Whether the trace's ID is marked as random (Trace Context Level 2).
     pub(super) is_random: bool,
+    /// Whether the debug flag of B3 or Jaeger is set, which implies sampling.
+    pub(super) is_debug: bool,
 }
 
 /// Reads the context. As in OpenTelemetry's SDKs, the last format that has one wins.
 pub(super) fn read(formats: Propagators, headers: &HeaderMap) -> Context {
-    let mut found = Context::default();
-    for format in formats.iter().rev() {
-        let context = match format {
-            // Each form of B3 also reads the other.
-            Propagator::B3 | Propagator::B3Multi => {
-                read_b3(headers).or_else(|| read_b3_multi(headers))
-            }
-            format => read_as(format, headers),
-        };
-        match context {
-            Some(context) if context.ids.is_some() => return context,
-            context => found = context.unwrap_or(found),
-        }
-    }
-    found
+    let contexts = formats.iter().rev().filter_map(|format| match format {
+        // Each form of B3 also reads the other.
+        Propagator::B3 | Propagator::B3Multi => read_b3(headers).or_else(|| read_b3_multi(headers)),
+        format => read_as(format, headers),
+    });
+    let winner = contexts.reduce(|later, earlier| match later.ids {
+        // `traceparent` has no debug flag, so another format may add it.
+        Some(_) => Context {
+            is_debug: later.is_debug || (earlier.is_debug && earlier.ids == later.ids),
+            ..later
+        },
+        None => earlier,
+    });
+    winner.unwrap_or_default()
 }
 
 /// Reads one format. Returns `None` if its headers are absent or invalid.
@@ -100,6 +101,7 @@ fn read_w3c(headers: &HeaderMap) -> Option<Context> {
         ids: Some(ids(trace, span)?),
         is_sampled: Some(flags & 1 != 0),
         is_random: flags & 2 != 0,
+        is_debug: false,
     })
 }
 
@@ -115,15 +117,17 @@ fn b3_decision(text: &str) -> Option<bool> {
 fn read_b3(headers: &HeaderMap) -> Option<Context> {
     let mut parts = single(headers, &B3)?.split('-');
     let first = parts.next()?;
-    let (ids, is_sampled) = match parts.next() {
-        Some(span) => (Some(ids(first, span)?), parts.next().and_then(b3_decision)),
-        None => (None, Some(b3_decision(first)?)),
+    let (ids, decision) = match parts.next() {
+        Some(span) => (Some(ids(first, span)?), parts.next()),
+        None => (None, Some(first)),
     };
-    Some(Context {
+    let context = Context {
         ids,
-        is_sampled,
+        is_sampled: decision.and_then(b3_decision),
         is_random: false,
-    })
+        is_debug: decision == Some("d"),
+    };
+    (context != Context::default()).then_some(context)
 }
 
 fn read_b3_multi(headers: &HeaderMap) -> Option<Context> {
@@ -135,6 +139,7 @@ fn read_b3_multi(headers: &HeaderMap) -> Option<Context> {
             .then_some(true)
             .or_else(|| b3_decision(single(headers, &B3_SAMPLED)?)),
         is_random: false,
+        is_debug,
     };
     (context != Context::default()).then_some(context)
 }
@@ -145,10 +150,12 @@ fn read_jaeger(headers: &HeaderMap) -> Option<Context> {
         .decode_utf8()
         .ok()?;
     let [trace, span, _, flags] = value.split(':').collect_array()?;
+    let flags = u8::from_str_radix(flags, 16).ok()?;
     Some(Context {
         ids: Some(ids(trace, span)?),
-        is_sampled: Some(u8::from_str_radix(flags, 16).ok()? & 1 != 0),
+        is_sampled: Some(flags & 1 != 0),
         is_random: false,
+        is_debug: flags & 3 == 3,
     })
 }
 
@@ -172,6 +179,7 @@ pub(super) struct Sent {
     pub(super) span_id: SpanId,
     pub(super) is_sampled: bool,
     pub(super) is_random: bool,
+    pub(super) is_debug: bool,
 }
 
 impl Sent {
@@ -206,13 +214,19 @@ impl Sent {
                 let flags = sampled | u8::from(self.is_random) << 1;
                 set(TRACEPARENT, format!("00-{trace_id}-{span_id}-0{flags}"));
             }
+            Propagator::B3 if self.is_debug => set(B3, format!("{}-{span_id}-d", short())),
             Propagator::B3 => set(B3, format!("{}-{span_id}-{sampled}", short())),
             Propagator::B3Multi => {
                 set(B3_TRACE, short());
                 set(B3_SPAN, span_id.to_string());
-                set(B3_SAMPLED, sampled.to_string());
+                // The debug flag replaces the decision.
+                let name = if self.is_debug { B3_FLAGS } else { B3_SAMPLED };
+                set(name, sampled.to_string());
             }
-            Propagator::Jaeger => set(JAEGER, format!("{}:{span_id}:0:0{sampled}", short())),
+            Propagator::Jaeger => {
+                let flags = sampled | u8::from(self.is_debug) << 1;
+                set(JAEGER, format!("{}:{span_id}:0:0{flags}", short()));
+            }
             Propagator::Baggage | Propagator::None => {}
         }
     }
@@ -315,6 +329,7 @@ mod tests {
             span_id,
             is_sampled: false,
             is_random: true,
+            is_debug: false,
         };
         for format in ALL {
             let formats = Propagators::of(&[format]);
@@ -326,6 +341,7 @@ mod tests {
                 ids: Some((trace_id, span_id)),
                 is_sampled: Some(false),
                 is_random: format == Propagator::TraceContext,
+                is_debug: false,
             };
             assert_eq!(read(formats, &all), expected, "{format:?}");
         }

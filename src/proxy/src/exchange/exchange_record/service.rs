@@ -93,7 +93,7 @@ impl ExchangeRecord {
         self.failure.endpoint = Some(Rc::clone(endpoint.place()));
         self.with_use(|entry| entry.place = Some(Rc::clone(endpoint.place())));
         if let Some(tracing) = self.tracing() {
-            self.trace_attempt(tracing, request);
+            self.trace_attempt(tracing, endpoint, request);
         }
     }
 

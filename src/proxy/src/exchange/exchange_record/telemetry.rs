@@ -9,8 +9,9 @@ use raftgate_base::time;
 use raftgate_model::spec::{Logged, Telemetry};
 use raftgate_observe::{Call, RequestOutcome, Side, Step, StepKind};
 use raftgate_table::{AttachedPolicy, Snapshot};
+use raftgate_upstream::Endpoint;
 
-use super::trace::Tracing;
+use super::trace::{Tracing, url_of};
 use super::{ExchangeRecord, cut, header_text, url_text};
 
 /// The recorded value of a header from which a policy reads credentials.
@@ -130,12 +131,22 @@ impl ExchangeRecord {
     }
 
     #[cold]
-    pub(super) fn trace_attempt<B>(&self, tracing: &Tracing, request: &mut Request<B>) {
+    pub(super) fn trace_attempt<B>(
+        &self,
+        tracing: &Tracing,
+        endpoint: &Endpoint,
+        request: &mut Request<B>,
+    ) {
+        let target = request.uri().clone();
         let method = request.method().clone();
         let call = || Call {
             method,
             service: self.service_name().to_owned(),
             endpoint: self.failure.address().to_owned(),
+            url: self
+                .service()
+                .map(|service| url_of(service, endpoint, target.path()))
+                .unwrap_or_default(),
             ..Call::default()
         };
         tracing.begin_attempt(call, request.headers_mut());

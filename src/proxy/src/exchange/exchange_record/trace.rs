@@ -6,17 +6,29 @@ use std::time::{Duration, Instant};
 use http::HeaderMap;
 use opentelemetry::trace::{SpanId, TraceId};
 use raftgate_base::time;
+use raftgate_model::client_info::scheme;
 use raftgate_model::header_value;
 use raftgate_model::spec::PerMillion;
 use raftgate_observe::{Call, Propagator, Propagators, Sampler, Step, StepKind, Trace};
+use raftgate_table::Service;
+use raftgate_upstream::Endpoint;
 
 use super::propagation::{self, Context, Sent, TRACESTATE};
+use super::url_text;
 use crate::connection::Downstream;
 
 /// The shortest delay that gets a span.
 const DELAY_MIN: Duration = Duration::from_millis(1);
 /// The number of steps of one request. Later calls have the request's span as their parent.
 const STEPS_MAX: usize = 64;
+
+/// Returns the URL of a call. It has no query, because those often contain secrets.
+pub(super) fn url_of(service: &Service, endpoint: &Endpoint, path: &str) -> String {
+    let scheme = scheme(service.spec.protocol.is_over_tls());
+    // The target of `OPTIONS *` is not a part of its URL.
+    let path = if path.starts_with('/') { path } else { "" };
+    url_text(format!("{scheme}://{}{path}", endpoint.authority()).as_bytes())
+}
 
 /// A request's part in its trace.
 #[derive(Debug)]
@@ -29,6 +41,8 @@ pub(crate) struct Tracing {
     ratio: PerMillion,
     /// The client's decision, if it counts.
     followed: Option<bool>,
+    /// Whether the client has set the debug flag, and its decision counts.
+    is_debug: bool,
     /// The random number that a share must cover.
     point: u64,
     /// Whether a service has got the decision, which therefore cannot change.
@@ -50,6 +64,7 @@ impl Tracing {
             ids,
             is_sampled,
             is_random,
+            is_debug,
         } = propagation::read(formats, headers);
         let is_trusted = connection.is_trusted() || !connection.listener().ignores_sampling();
         // Zero is not a valid ID.
@@ -74,6 +89,7 @@ impl Tracing {
             formats,
             ratio: sampler.ratio,
             followed,
+            is_debug: is_debug && followed == Some(true),
             point,
             is_fixed: Cell::new(false),
             started,
@@ -107,6 +123,7 @@ impl Tracing {
                 .unwrap_or(span_id),
             is_sampled: trace.is_sampled || self.followed == Some(true),
             is_random: trace.is_random,
+            is_debug: self.is_debug,
         }
     }
 
@@ -209,7 +226,11 @@ impl Tracing {
             ..Call::default()
         };
         let id = self.add(time::now(), None, || StepKind::Call(purpose, call()));
-        TracedCall { tracing: self, id }
+        TracedCall {
+            tracing: self,
+            id,
+            hides_path: false,
+        }
     }
 }
 
@@ -218,9 +239,18 @@ impl Tracing {
 pub(crate) struct TracedCall<'a> {
     tracing: &'a Tracing,
     id: Option<SpanId>,
+    hides_path: bool,
 }
 
 impl TracedCall<'_> {
+    /// Keeps the call's path out of its span, because a script may build it from a credential.
+    pub(crate) fn without_path(self) -> Self {
+        TracedCall {
+            hides_path: true,
+            ..self
+        }
+    }
+
     fn change(self, change: impl FnOnce(&mut Call, f64, &mut Option<f64>)) {
         let mut steps = self.tracing.steps.borrow_mut();
         let step = steps.iter_mut().find(|step| Some(step.id) == self.id);
@@ -236,7 +266,12 @@ impl TracedCall<'_> {
     }
 
     /// Makes the call's span the parent of what `endpoint` does for `request`.
-    pub(crate) fn note_request<B>(self, request: &mut http::Request<B>, endpoint: &str) {
+    pub(crate) fn note_request<B>(
+        self,
+        request: &mut http::Request<B>,
+        service: &Service,
+        endpoint: &Endpoint,
+    ) {
         let tracing = self.tracing;
         let headers = request.headers_mut();
         tracing.pass_on_as(self.id.unwrap_or(tracing.trace.span_id), headers);
@@ -247,7 +282,13 @@ impl TracedCall<'_> {
         }
         self.change(|call, _, _| {
             call.method = request.method().clone();
-            endpoint.clone_into(&mut call.endpoint);
+            endpoint.address().clone_into(&mut call.endpoint);
+            let path = if self.hides_path {
+                "/REDACTED"
+            } else {
+                request.uri().path()
+            };
+            call.url = url_of(service, endpoint, path);
         });
     }
 

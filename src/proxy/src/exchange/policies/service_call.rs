@@ -187,7 +187,7 @@ impl ServiceCall<'_> {
                 set_host(request.headers_mut(), &endpoint);
             }
             if let Some(traced) = self.traced {
-                traced.note_request(&mut request, endpoint.address());
+                traced.note_request(&mut request, &version, &endpoint);
             }
             let sent = connection.send(&endpoint, request, |_| {});
             let error = match timeout_at(deadline, sent).await {

@@ -551,9 +551,11 @@ async fn send(
         timeout: call.timeout,
         is_repeatable: head.method.is_idempotent(),
         response_bytes_max: script.body_bytes_max.max(CALL_RESPONSE_BYTES),
-        traced: record
-            .tracing()
-            .map(|tracing| tracing.begin_call("script", call.service.as_str())),
+        traced: record.tracing().map(|tracing| {
+            tracing
+                .begin_call("script", call.service.as_str())
+                .without_path()
+        }),
     };
     let build = || {
         Some(Request::from_parts(

@@ -326,9 +326,10 @@ fn a_span_describes_a_request_with_its_template_captures() {
     let resource = attributes(&resource.attributes);
     let of = |name: &str| resource.get(name).map(String::as_str);
     assert_eq!(
-        (of("service.name"), of("service.instance.id")),
+        (of("service.name"), of("raftgate.node")),
         (Some("edge"), Some("3"))
     );
+    assert!(of("service.instance.id").unwrap().starts_with("3-"));
     block_until("the count", || {
         metrics.spans.with_label_values(&["exported"]).get() == 2
     });

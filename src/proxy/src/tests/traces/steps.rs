@@ -3,12 +3,15 @@
 use std::io::Write as _;
 
 use raftgate_model::Kind::{Policy, Route, Service};
+use raftgate_model::spec::ListenerRole;
 use raftgate_observe::{ExportKeys, Propagator, Propagators};
 use serde_json::json;
 
 use super::{PARENT, Span, StatusCode, TRACE, Traced, value};
 use crate::tests::clock::{pass, passing};
-use crate::tests::gateway::{Backend, OK, block_until, field, refusing, service, status};
+use crate::tests::gateway::{
+    Backend, Gateway, OK, block_until, field, refusing, route_to, service, status,
+};
 
 /// Returns a backend that takes 100 ms for each of these responses, and repeats the last.
 fn slow(responses: &'static [&'static str]) -> Backend {
@@ -44,7 +47,7 @@ fn each_call_and_each_attempt_is_a_span_and_the_parent_of_its_service() {
     let backend = slow(&["HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n", OK]);
     let helper = slow(&[OK]);
     let mut traced = Traced::start(&backend, ExportKeys::default());
-    let script = r#"function envoy_on_request(h) h:httpCall("t", {[":method"] = "PUT", [":path"] = "/"}) end
+    let script = r#"function envoy_on_request(h) h:httpCall("t", {[":method"] = "PUT", [":path"] = "/secret"}) end
         envoy_on_response = envoy_on_request"#;
     let policy = json!({
         "externalAuth": {"backendRef": {"name": "t"}, "http": {"allowedHeaders": ["x-a"]}, "timeout": "1m"},
@@ -57,7 +60,7 @@ fn each_call_and_each_attempt_is_a_span_and_the_parent_of_its_service() {
         (Route, "r", json!({"policies": ["p"], "rules": [rule]})),
     ]);
     let response = traced.get(
-        "/",
+        "/a?token=secret",
         &format!("Traceparent: 00-{TRACE}-{PARENT}-01\r\nTracestate: a=b\r\n"),
     );
     assert_eq!(status(&response), 200);
@@ -86,6 +89,12 @@ fn each_call_and_each_attempt_is_a_span_and_the_parent_of_its_service() {
             service.address.port().to_string()
         );
     }
+    assert_eq!(
+        [0, 1, 3].map(|index| value(&steps[index], "url.full")),
+        [(&helper, "/a"), (&helper, "/REDACTED"), (&backend, "/a")]
+            .map(|(service, path)| format!("http://{}{path}", service.address))
+    );
+    assert!(!format!("{request:?} {steps:?}").contains("secret"));
     assert_eq!(value(&steps[0], "raftgate.purpose"), "authorization");
     assert_eq!(value(&steps[3], "http.request.resend_count"), "1");
 }
@@ -138,8 +147,14 @@ fn the_outcome_sets_the_status_of_both_spans() {
     for (response, of_request, of_attempt) in [
         (cut, "http_response_incomplete", "http_response_incomplete"),
         (OK.replace("200", "404"), "", "404"),
-        (format!("{GRPC} 14\r\n\r\n"), "Unavailable", "Unavailable"),
-        (format!("{GRPC} 5\r\n\r\n"), "", "NotFound"),
+        (format!("{GRPC} 14\r\n\r\n"), "UNAVAILABLE", "UNAVAILABLE"),
+        (
+            format!("{GRPC} 12\r\n\r\n"),
+            "UNIMPLEMENTED",
+            "UNIMPLEMENTED",
+        ),
+        (format!("{GRPC} 0\r\n\r\n"), "", ""),
+        (format!("{GRPC} 5\r\n\r\n"), "", "NOT_FOUND"),
     ] {
         let is_grpc = response.contains("grpc");
         let backend =
@@ -163,12 +178,21 @@ fn the_outcome_sets_the_status_of_both_spans() {
             [of_request, of_attempt]
         );
         for span in [&request, attempt].into_iter().filter(|_| is_grpc) {
-            let rpc = ["rpc.system", "rpc.service", "rpc.method"].map(|key| value(span, key));
-            assert_eq!(
-                (&*span.name, rpc.join(" ").as_str()),
-                ("a.B/C", "grpc a.B C")
-            );
-            assert_ne!(value(span, "rpc.grpc.status_code"), "");
+            let keys = [
+                "rpc.system.name",
+                "rpc.method",
+                "rpc.method_original",
+                "rpc.status_code",
+            ];
+            let expected = match of_attempt {
+                "UNIMPLEMENTED" => ("grpc", ["grpc", "_OTHER", "a.B/C", of_attempt]),
+                "" => ("a.B/C", ["grpc", "a.B/C", "", "OK"]),
+                _ => ("a.B/C", ["grpc", "a.B/C", "", of_attempt]),
+            };
+            assert_eq!(span.name, expected.0);
+            assert_eq!(keys.map(|key| value(span, key)), expected.1);
+            let former = ["rpc.system", "rpc.service", "rpc.grpc.status_code"];
+            assert_eq!(former.map(|key| value(span, key)), [""; 3]);
         }
     }
 }
@@ -232,4 +256,56 @@ fn a_filter_can_keep_a_format_from_the_backend() {
         ["traceparent", "b3", "x-b3-traceid", "x-b3-spanid"].map(|name| field(seen, name)),
         [None, None, Some(TRACE), Some(&attempt)]
     );
+}
+
+#[test]
+fn the_debug_flag_reaches_the_backend_if_the_clients_decision_counts() {
+    let all = [
+        Propagator::B3,
+        Propagator::B3Multi,
+        Propagator::Jaeger,
+        Propagator::TraceContext,
+    ];
+    let keys = ExportKeys {
+        propagators: Some(Propagators::of(&all)),
+        ..ExportKeys::default()
+    };
+    let single = format!("B3: {TRACE}-{PARENT}-d\r\n");
+    for ignores_sampling in [false, true] {
+        let backend = Backend::responding(OK);
+        let gateway = Gateway::with_role(ListenerRole {
+            ignores_sampling,
+            ..ListenerRole::default()
+        });
+        let mut traced = Traced::on(gateway, keys.clone());
+        traced.gateway.put(&[
+            (Service, "s", service(&[backend.address])),
+            (Route, "r", route_to("s")),
+        ]);
+        for (headers, is_debug) in [
+            (single.clone(), true),
+            ("B3: d\r\n".to_owned(), true),
+            (
+                format!("X-B3-TraceId: {TRACE}\r\nX-B3-SpanId: {PARENT}\r\nX-B3-Flags: 1\r\n"),
+                true,
+            ),
+            (format!("Uber-Trace-Id: {TRACE}:{PARENT}:0:3\r\n"), true),
+            (
+                format!("{single}Traceparent: 00-{TRACE}-{PARENT}-01\r\n"),
+                true,
+            ),
+            (format!("B3: {TRACE}-{PARENT}-1\r\n"), false),
+        ] {
+            traced.get("/", &headers);
+            let seen = backend.seen().pop().unwrap().bytes;
+            let names = ["b3", "x-b3-flags", "x-b3-sampled", "uber-trace-id"];
+            let ends = names.map(|name| field(&seen, name)?.chars().last());
+            let expected = if is_debug && !ignores_sampling {
+                [Some('d'), Some('1'), None, Some('3')]
+            } else {
+                [Some('1'), None, Some('1'), Some('1')]
+            };
+            assert_eq!(ends, expected, "{headers}");
+        }
+    }
 }
