@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use raftgate_controllers::drains::{Drain, Probe};
+use raftgate_controllers::drains::{Drain, Hosts, Probe, hosts};
 use raftgate_controllers::judge::{Evidence, Rivals, Suspects};
 use raftgate_controllers::members::{Query as _, RawReport, Received};
 use raftgate_controllers::trials::{self, Trial, TrialProgress};
@@ -76,6 +76,9 @@ fn immediate_report(shared: &Shared, query: Received) -> RawReport {
             Ok(records.uses_of(&Name::new(&name).map_err(|error| error.to_string())?))
         }),
         Shapes::NAME => query.respond(|Shapes(wanted)| wanted.report(shared)),
+        Hosts::NAME => {
+            query.respond(|Hosts(routes)| Ok(hosts::seen(&shared.admin.shapes, &routes)))
+        }
         Roots::NAME => query.respond(|Roots| {
             let config = shared.admin.settings.get();
             Ok(config.local.roots.keys().map(Name::to_string).collect())

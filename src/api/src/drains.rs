@@ -122,6 +122,10 @@ pub struct MarkRequest {
     pub owner: Option<String>,
     /// Whether to fail if the mark has ended in the meantime.
     pub renew: bool,
+    /// The time for which a request waits if the service has no usable endpoint, from `1s` to `5m`. The default is
+    /// `30s`. It needs feature level 53.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_wait: Option<String>,
 }
 
 /// A mark, which takes endpoints out of use without an edit of their service.
@@ -181,6 +185,26 @@ pub struct EndpointProbe {
     pub ready: bool,
     /// The nodes that have found it not ready.
     pub failures: Vec<ProbeFailure>,
+    /// The `Host` of real requests, which the probe has unless the active check has its own. Null for the address.
+    pub host: Option<String>,
+    /// The responses to `GET /`, which is the probe without a path and without an active check.
+    pub responses: Vec<ProbeResponse>,
+}
+
+/// A response to a probe that accepts any status below 500.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ProbeResponse {
+    /// The ID of the probing node.
+    pub node: NodeId,
+    /// The status.
+    pub status: u16,
+}
+
+impl ProbeResponse {
+    fn is_refusal(&self) -> bool {
+        self.status >= 400
+    }
 }
 
 /// A failed probe.
@@ -194,6 +218,39 @@ pub struct ProbeFailure {
 }
 
 impl ProbeResults {
+    /// Returns true if a probe has passed with a 4xx status.
+    pub fn has_refusal(&self) -> bool {
+        let mut responses = self.endpoints.iter().flat_map(|one| &one.responses);
+        responses.any(ProbeResponse::is_refusal)
+    }
+
+    /// Turns each refusal into a failure, unless an endpoint of the same service gives that status in `former`. If
+    /// none of those has responded, there is nothing to compare with.
+    pub fn fail_new_refusals(&mut self, former: &ProbeResults) {
+        for endpoint in &mut self.endpoints {
+            let old = former.endpoints.iter();
+            let old = old.filter(|old| old.service == endpoint.service);
+            let usual = Vec::from_iter(old.flat_map(|old| &old.responses).map(|old| old.status));
+            let Some(example) = usual.first() else {
+                continue;
+            };
+            let host = endpoint.host.as_ref().unwrap_or(&endpoint.address);
+            for response in &endpoint.responses {
+                if response.is_refusal() && !usual.contains(&response.status) {
+                    endpoint.ready = false;
+                    endpoint.failures.push(ProbeFailure {
+                        node: response.node,
+                        reason: format!(
+                            "GET / for host {host}: status {}, but the former version gives {example}; if that is \
+                             intended, name a path with --check",
+                            response.status
+                        ),
+                    });
+                }
+            }
+        }
+    }
+
     /// Returns one line for each failure and each missing node.
     pub fn obstacles(&self) -> Vec<String> {
         let mut lines = Vec::new();

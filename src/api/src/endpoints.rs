@@ -37,8 +37,22 @@ pub struct ServiceEndpoints {
     pub open: Option<BTreeMap<String, Open>>,
     /// The number of requests on this node that wait for an endpoint.
     pub waiting: u64,
+    /// The results of those waits, or null if the node cannot count them.
+    pub waits: Option<EndpointWaits>,
     /// The marks that have not ended.
     pub marks: Vec<Mark>,
+}
+
+/// The waits of one node's requests for an endpoint of a service.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct EndpointWaits {
+    /// The number of requests that have run out of time or found no room to wait, since the node's start.
+    pub failed: u64,
+    /// The number of requests whose client has left while they waited, since the node's start.
+    pub abandoned: u64,
+    /// The seconds until the next waiting request runs out of time, or null if none waits.
+    pub seconds_left: Option<f64>,
 }
 
 /// A service's endpoints as the responding node sees them, and optionally as all nodes do.
@@ -77,6 +91,8 @@ pub struct Endpoint {
     pub requests: u64,
     /// The number of those requests that got a 5xx response or none, unless the client caused that.
     pub failures: u64,
+    /// The number of those requests that got a 4xx response, unless the client caused that.
+    pub refusals: u64,
     /// The requests of the last 20 to 40 seconds, or null if the node is too old to report them.
     pub recent: Option<EndpointTraffic>,
 }

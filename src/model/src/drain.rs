@@ -12,6 +12,11 @@ use crate::{CommandBody, Status, StatusChanges, Stored, Timestamp};
 pub const ALL: &str = "all";
 /// The target of the mark that a running deploy holds on its service. It covers no endpoint.
 pub const DEPLOY: &str = "deploy";
+/// The time for which a request waits because of a mark that sets no other.
+pub const DEFAULT_WAIT: Duration = Duration::from_secs(30);
+/// The times that a mark can set instead.
+pub const WAITS: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(300);
 /// The key under which a command carries a [`Claim`]. It is never stored.
 const CLAIM_KEY: &str = "mark-claim";
 /// The time for which an ended mark is kept, because a node with a slow clock may still honour it.
@@ -28,6 +33,10 @@ pub struct Mark {
     pub until: Timestamp,
     /// The mark's duration, which limits it on a node whose clock is behind.
     pub millis: u64,
+    /// The time for which a request waits, instead of [`DEFAULT_WAIT`]. It needs feature level 53, because a member
+    /// of 0.7.0 would store the mark without it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait_millis: Option<u64>,
 }
 
 impl Stored for Mark {
@@ -52,6 +61,11 @@ impl Mark {
     pub fn covering(status: &Status, service: &str, address: &str, now: Timestamp) -> Option<Mark> {
         let marks = [address, ALL].map(|target| Mark::find(status, service, target, now));
         marks.into_iter().flatten().max_by_key(|mark| mark.until)
+    }
+
+    /// Returns the time for which a request waits because of this mark.
+    pub fn wait(&self) -> Duration {
+        self.wait_millis.map_or(DEFAULT_WAIT, Duration::from_millis)
     }
 
     /// Returns the time from `now` until the mark ends.
@@ -165,6 +179,7 @@ mod tests {
             actor: "test".to_owned(),
             until: Timestamp(until),
             millis: 100,
+            wait_millis: None,
         }
     }
 

@@ -108,6 +108,28 @@ pub struct UseReport {
     pub endpoints: Vec<(Place, EndpointUse)>,
     /// The requests that wait for an endpoint of the counted service.
     pub waiting: u64,
+    /// The results of the waits for the counted service.
+    #[serde(default)]
+    pub waits: Waits,
+}
+
+/// The results of the waits for an endpoint of one service.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Waits {
+    /// The requests that have run out of time, or found no room to wait.
+    pub failed: u64,
+    /// The requests whose client has left.
+    pub abandoned: u64,
+    /// The time until the next waiting request runs out of time.
+    pub time_left: Option<Duration>,
+}
+
+impl Waits {
+    fn add(&mut self, other: Waits) {
+        self.failed += other.failed;
+        self.abandoned += other.abandoned;
+        self.time_left = self.time_left.into_iter().chain(other.time_left).min();
+    }
 }
 
 impl UseReport {
@@ -115,6 +137,7 @@ impl UseReport {
     pub fn add(&mut self, other: UseReport) {
         self.endpoints.extend(other.endpoints);
         self.waiting += other.waiting;
+        self.waits.add(other.waits);
     }
 
     /// Returns the sum for each endpoint.

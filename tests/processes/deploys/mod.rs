@@ -1,8 +1,10 @@
 //! Tests `deploy`, and the probes, drains and marks that it consists of.
 
+mod hosts;
 mod marks;
 mod restarts;
 mod switches;
+mod verdicts;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering::SeqCst};

@@ -6,7 +6,7 @@ use super::*;
 use crate::harness::{PROGRAM, bare};
 
 /// Returns a `deploy` whose command ends once the file `PORT.done` exists, and the path of that file.
-fn paused_deploy(
+pub(super) fn paused_deploy(
     cluster: &Cluster,
     flags: &str,
 ) -> (String, impl Fn(&App) -> std::path::PathBuf + use<>) {
@@ -21,7 +21,7 @@ fn paused_deploy(
     })
 }
 
-async fn await_begin(done: &std::path::Path) {
+pub(super) async fn await_begin(done: &std::path::Path) {
     eventually("the command runs", || async {
         done.with_extension("began").exists().then_some(())
     })
@@ -34,7 +34,7 @@ async fn each_endpoint_gets_no_request_while_its_command_runs() {
     let mut apps = [App::start().await, App::start().await];
     apps.sort_by_key(|app| app.address.clone());
     cluster.shop(&[&apps[0], &apps[1]], json!({})).await;
-    let (deploy, done) = paused_deploy(&cluster, "");
+    let (deploy, done) = paused_deploy(&cluster, "--verify=1s");
     let observe = async {
         for app in &apps {
             await_begin(&done(app)).await;
@@ -63,7 +63,7 @@ async fn requests_wait_for_the_only_endpoint_whose_checks_are_hurried() {
         .shop(&[&app], json!({"healthCheck": {"active": check}}))
         .await;
     crate::requests::shows(&cluster, 0, "endpoint list shop", &["unhealthy"]).await;
-    let (deploy, done) = paused_deploy(&cluster, "");
+    let (deploy, done) = paused_deploy(&cluster, "--verify=1s");
     let observe = async {
         await_begin(&done(&app)).await;
         let request = cluster.send(0, "/page");
@@ -74,6 +74,53 @@ async fn requests_wait_for_the_only_endpoint_whose_checks_are_hurried() {
     };
     tokio::join!(cluster.says(&deploy, 0, &[]), observe);
     assert_eq!(app.requests(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flag_sets_the_wait_and_a_request_that_waits_in_vain_fails_the_deploy() {
+    let cluster = Cluster::start().await;
+    let app = App::start().await;
+    cluster.shop(&[&app], json!({})).await;
+    let (deploy, done) = paused_deploy(&cluster, "--max-wait 5s --verify=1s -o json");
+    let too_slow = async {
+        await_begin(&done(&app)).await;
+        assert_eq!(cluster.send(2, "/page").await.unwrap(), 503);
+        std::fs::write(done(&app), "").unwrap();
+    };
+    let parts = [
+        "waiting requests begin to fail in",
+        "is in use, but 1 of the waiting requests failed",
+        r#""failedWaits": 1"#,
+    ];
+    tokio::join!(cluster.says(&deploy, 1, &parts), too_slow);
+
+    // The earlier failure does not count again.
+    let (deploy, done) = paused_deploy(&cluster, "--max-wait 5m --verify=1s");
+    let in_time = async {
+        await_begin(&done(&app)).await;
+        let request = cluster.send(2, "/page");
+        cluster.await_view(2, "waiting", json!(1)).await;
+        let view = cluster.get(2, "/v1/services/shop/endpoints").await.unwrap();
+        assert!(
+            view["waits"]["secondsLeft"].as_f64() > Some(200.0),
+            "{view}"
+        );
+        std::fs::write(done(&app), "").unwrap();
+        assert_eq!(request.await.unwrap(), 200);
+    };
+    let (output, ()) = tokio::join!(cluster.says(&deploy, 0, &[]), in_time);
+    assert!(!output.contains("begin to fail"), "{output}");
+    cluster
+        .says("deploy shop --max-wait 6m -- true", 2, &["1s to 5m"])
+        .await;
+    let body = json!({"maxWait": "6m"});
+    let call = cluster.call(
+        0,
+        reqwest::Method::PUT,
+        "/v1/services/shop/marks/all",
+        &body,
+    );
+    assert_eq!(call.await.unwrap().0, 422);
 }
 
 #[tokio::test(flavor = "multi_thread")]

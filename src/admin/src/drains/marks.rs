@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::Request;
 use raftgate_api as api;
 use raftgate_checks::{Finding, codes};
-use raftgate_model::drain::{ALL, Action, Claim, DEPLOY, Mark};
+use raftgate_model::drain::{ALL, Action, Claim, DEPLOY, Mark, WAITS};
 use raftgate_model::{Kind, Name, Outcome, State, Status, units};
 
 use super::{check_listed, current_table, own_service};
@@ -32,6 +32,12 @@ pub(crate) async fn put(
     let body: api::MarkRequest = read(&shared, &call, request).await?;
     let mark = requested(&call, &body)?;
     let state = current_state(&shared, &call).await?;
+    if mark.wait_millis.is_some() && !state.is_upgraded() {
+        return Err(Problem::invalid_at(
+            "/maxWait",
+            "needs feature level 53; upgrade all nodes, and run `raftgate cluster raise-feature-level`",
+        ));
+    }
     // A restarted backend may have left its registry, and its mark must last until it is back.
     let needs_endpoint = ![ALL, DEPLOY].contains(&&*target)
         && Mark::find(state.status(), &service, &target, now()).is_none();
@@ -135,12 +141,17 @@ fn requested(call: &Call, body: &api::MarkRequest) -> Result<Mark, Problem> {
             format!("must be one line of 1 to {OWNER_BYTES_MAX} bytes"),
         ));
     }
+    let wait = body.max_wait.as_deref().map(|text| {
+        let wait = units::duration(text).filter(|wait| WAITS.contains(wait));
+        wait.ok_or_else(|| Problem::invalid_at("/maxWait", "must be a duration from 1s to 5m"))
+    });
     let actor = call.principal.actor();
     Ok(Mark {
         owner: body.owner.clone().unwrap_or(actor.clone()),
         actor,
         until: now().plus_millis(millis),
         millis,
+        wait_millis: wait.transpose()?.map(|wait| wait.as_millis() as u64),
     })
 }
 

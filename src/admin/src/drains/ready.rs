@@ -1,15 +1,19 @@
 //! `POST /v1/services/{service}/probes`, and the parameter `ready` of a write.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::Request;
 use http::uri::PathAndQuery;
 use raftgate_api as api;
+use raftgate_controllers::drains::hosts::Ways;
 use raftgate_controllers::drains::place;
-use raftgate_controllers::drains::probe::{self, Order, new_endpoints};
+use raftgate_controllers::drains::probe::{self, Order, former_endpoints, new_endpoints};
 use raftgate_model::{NodeId, Operation, Transaction};
+use raftgate_table::Snapshot;
 use tokio::time::Instant;
 
+use super::ENDPOINTS_MAX;
 use super::{check_any_node, check_count, check_listed, current_table, own_service, skipped_nodes};
 use crate::Shared;
 use crate::protocol::body::offload;
@@ -23,6 +27,21 @@ use crate::write::proposal::preview;
 use crate::write::scoped::check_replaced;
 
 const PATH_BYTES_MAX: usize = 2048;
+/// The least time for the probes of a write's former endpoints.
+const FORMER_TIME: Duration = Duration::from_secs(3);
+
+/// The probes of one version of services, which still need their hosts.
+struct Plan {
+    order: Order,
+    ways: Ways,
+}
+
+impl Plan {
+    fn new(order: Order, table: &Snapshot) -> Plan {
+        let ways = Ways::to(order.places(), table);
+        Plan { order, ways }
+    }
+}
 
 /// The parameters of probes.
 #[derive(Debug)]
@@ -72,8 +91,20 @@ impl ProbeOptions {
         operations: &[Operation],
     ) -> Result<api::ProbeResults, Problem> {
         let end = Instant::now() + call.deadline.saturating_duration_since(Instant::now()) * 2 / 3;
-        let order = self.order_of_write(shared, call, operations).await?;
-        let probes = probe::repeat(end, || self.round(shared, order.clone(), end)).await?;
+        let Some([new, former]) = self.plans_of_write(shared, call, operations).await? else {
+            check_any_node(shared, &self.skipped)?;
+            return Ok(api::ProbeResults::default());
+        };
+        let compared = || async {
+            let mut probes = self.round(shared, &new, end).await?;
+            if probes.has_refusal() {
+                // The former endpoints need time of their own, because a timeout would let any refusal pass.
+                let end = end.max(Instant::now() + FORMER_TIME);
+                probes.fail_new_refusals(&self.round(shared, &former, end).await?);
+            }
+            Ok::<_, Problem>(probes)
+        };
+        let probes = probe::repeat(end, compared).await?;
         if probes.obstacles().is_empty() {
             Ok(probes)
         } else {
@@ -81,13 +112,14 @@ impl ProbeOptions {
         }
     }
 
-    /// Previews the operations, which must pass the checks of the write itself, and finds their new endpoints.
-    async fn order_of_write(
+    /// Previews the operations, which must pass the checks of the write itself, and finds their new endpoints and
+    /// some former ones. Returns `None` if the operations change nothing.
+    async fn plans_of_write(
         &self,
         shared: &Shared,
         call: &Call,
         operations: &[Operation],
-    ) -> Result<Order, Problem> {
+    ) -> Result<Option<[Plan; 2]>, Problem> {
         let state = call.read(shared).await?;
         if let Some(scope) = &call.principal.scope {
             operations
@@ -101,7 +133,7 @@ impl ProbeOptions {
         let operations = Vec::from_iter(operations.iter().filter(is_effective).cloned());
         let order = Order::new(&state, Vec::new(), self.path.clone());
         if operations.is_empty() {
-            return Ok(order);
+            return Ok(None);
         }
         let transaction = Transaction {
             preconditions: Vec::new(),
@@ -113,15 +145,22 @@ impl ProbeOptions {
         let client = Arc::clone(&call.principal);
         offload(usize::MAX, move || {
             let after = live.with_resources_of(&changed);
-            let mut places = new_endpoints(&live.with_resources_of(&state), &after, &operations);
+            let before = live.with_resources_of(&state);
+            let mut places = new_endpoints(&before, &after, &operations);
             // A team's route may lead to a shared service, which the team must not probe with paths of its choice.
             places.retain(|place| client.sees(&place.service));
+            let mut former = former_endpoints(&before, &places);
+            former.truncate(ENDPOINTS_MAX);
             if let Some(scope) = &client.scope {
+                former.retain(|place| scope.check_address(&place.address).is_ok());
                 places
                     .iter()
                     .try_for_each(|place| scope.check_address(&place.address))?;
             }
-            Ok(order.for_write(operations, places, &after))
+            Ok(Some([
+                Plan::new(order.for_write(operations, places, &after), &after),
+                Plan::new(Order::new(&state, former, None), &before),
+            ]))
         })
         .await
     }
@@ -130,11 +169,13 @@ impl ProbeOptions {
     async fn round(
         &self,
         shared: &Shared,
-        order: Order,
+        plan: &Plan,
         end: Instant,
     ) -> Result<api::ProbeResults, Problem> {
-        check_count(order.places())?;
+        check_count(plan.order.places())?;
         check_any_node(shared, &self.skipped)?;
+        let hosts = plan.ways.hosts(&shared.members, &self.skipped).await;
+        let order = plan.order.clone().with_hosts(hosts);
         Ok(probe::round(&shared.members, order, &self.skipped, end).await)
     }
 }
@@ -170,7 +211,8 @@ pub(crate) async fn post(
             .try_for_each(|scope| scope.check_address(address))?;
     }
     let order = Order::new(&state, places, options.path.clone());
-    let probes = options.round(&shared, order, call.deadline).await?;
+    let plan = Plan::new(order, &table);
+    let probes = options.round(&shared, &plan, call.deadline).await?;
     call.trail.poll();
     Ok(ok_at(state.revision(), &probes))
 }

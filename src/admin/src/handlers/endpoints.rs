@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use raftgate_api as api;
 use raftgate_controllers::drains::drain;
-use raftgate_model::drain::Mark;
+use raftgate_model::drain::{DEPLOY, Mark};
 use raftgate_model::spec::{Endpoint, Fallback, Instance, InstanceStatus};
 use raftgate_model::{Kind, Name, Revision, State as Resources};
 use raftgate_table::{
@@ -37,7 +37,13 @@ pub(crate) async fn list(
         ..api::EndpointViews::default()
     };
     if of_all {
-        let reports = shared.members.all(&queries::Endpoints(service)).await;
+        let query = queries::Endpoints(service);
+        // A deploy must know on which side of a restart a request was, so it cannot use earlier reports.
+        let reports = if body.own.marks.iter().any(|mark| mark.target == DEPLOY) {
+            shared.members.unshared(&query, &[]).await
+        } else {
+            shared.members.all(&query).await
+        };
         body.nodes = Some(reports.received.into_iter().map(|(_, it)| it).collect());
         body.missing = Some(reports.missing);
     }
@@ -91,7 +97,7 @@ pub(crate) async fn view(
             health.status = instance.as_str().to_owned();
         }
         let priority = priorities.get(address).copied().unwrap_or_default();
-        let (requests, failures) = shared.admin.endpoints.attempts(found, &status.id);
+        let (requests, failures, refusals) = shared.admin.endpoints.attempts(found, &status.id);
         let recent = shared.admin.endpoints.recent_requests(found, &status.id);
         let recent = api::EndpointTraffic {
             rate: recent.requests as f64 * 1000.0 / recent.millis.max(1000) as f64,
@@ -105,6 +111,7 @@ pub(crate) async fn view(
             recent: Some(recent),
             requests,
             failures,
+            refusals,
             health,
             ids,
             marked: Mark::covering(table.status(), &service, address, now()).is_some(),
@@ -117,6 +124,11 @@ pub(crate) async fn view(
     let by_address = |(place, usage): (Place, _)| (place.address, drain::open(&usage));
     let body = api::ServiceEndpoints {
         waiting: report.as_ref().map_or(0, |report| report.waiting),
+        waits: report.as_ref().map(|report| api::EndpointWaits {
+            failed: report.waits.failed,
+            abandoned: report.waits.abandoned,
+            seconds_left: report.waits.time_left.map(|time| time.as_secs_f64()),
+        }),
         open: report.map(|report| report.sums().into_iter().map(by_address).collect()),
         marks: marks::of_service(table.status(), &service),
         files: files(&table, &found.id.name),

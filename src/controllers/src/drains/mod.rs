@@ -3,12 +3,14 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`probe`] | probes endpoints from every node |
+//! | [`hosts`] | finds the `Host` that a probe needs to look like a real request |
 //! | [`drain`] | finds out whether any node can still send something to endpoints, and ends their streams |
 //!
 //! A probe and a drain are each one query to all members, which the calling node repeats. They store
 //! nothing. The admin API decides which endpoints a client may name.
 
 pub mod drain;
+pub mod hosts;
 pub mod probe;
 
 use std::sync::Arc;
@@ -31,7 +33,9 @@ crate::queries! {
     /// Has the member drain endpoints, and requests what it still has open there.
     pub Drain(drain::Order) -> UseReport;
     /// Has the member probe endpoints, and requests the result for each.
-    pub Probe(probe::Order) -> Vec<Result<(), String>>;
+    pub Probe(probe::Order) -> Vec<probe::Probed>;
+    /// Requests the hosts for which these routes have recently served requests.
+    pub Hosts(Vec<String>) -> Vec<hosts::Seen>;
 }
 
 /// The parts of this node that probe and drain.

@@ -16,11 +16,17 @@ use raftgate_upstream::census::Place;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::hosts::{Host, HostsByService};
 use super::{CATCH_UP_TIME, Member, ROUND_PAUSE, Versions, place};
 use crate::members::Members;
 
 /// The number of probes that a member runs at a time for one call.
 const CONCURRENCY: usize = 64;
+/// The number of a service's former endpoints with which its new ones are compared.
+const FORMER_MAX: usize = 3;
+
+/// The result of one probe: the status of `GET /` if any below 500 passes, or the reason for the failure.
+pub type Probed = Result<Option<u16>, String>;
 
 /// Repeats `round` until all endpoints are ready or no time is left, and returns the last result.
 pub async fn repeat<E, F>(end: Instant, round: impl Fn() -> F) -> Result<api::ProbeResults, E>
@@ -52,31 +58,25 @@ pub async fn round(
     let time = end.saturating_duration_since(Instant::now());
     let query = super::Probe(Order { time, ..order });
     let reports = members.slow(&query, skipped, time.max(CATCH_UP_TIME)).await;
-    let endpoints =
-        query
-            .0
-            .places
-            .into_iter()
-            .enumerate()
-            .map(|(index, Place { service, address })| {
-                let failures =
-                    Vec::from_iter(reports.received.iter().filter_map(|(node, results)| {
-                        let result = results
-                            .get(index)
-                            .cloned()
-                            .unwrap_or(Err("it was not probed".to_owned()));
-                        Some(api::ProbeFailure {
-                            node: *node,
-                            reason: result.err()?,
-                        })
-                    }));
-                api::EndpointProbe {
-                    service,
-                    address,
-                    ready: failures.is_empty() && reports.missing.is_empty(),
-                    failures,
-                }
-            });
+    let Order { places, hosts, .. } = query.0;
+    let endpoints = places.into_iter().enumerate().map(|(index, place)| {
+        let mut endpoint = api::EndpointProbe {
+            host: hosts.get(&place.service).and_then(|host| host.name.clone()),
+            service: place.service,
+            address: place.address,
+            ..api::EndpointProbe::default()
+        };
+        for &(node, ref results) in &reports.received {
+            let result = results.get(index).cloned();
+            match result.unwrap_or(Err("it was not probed".to_owned())) {
+                Ok(None) => {}
+                Ok(Some(status)) => endpoint.responses.push(api::ProbeResponse { node, status }),
+                Err(reason) => endpoint.failures.push(api::ProbeFailure { node, reason }),
+            }
+        }
+        endpoint.ready = endpoint.failures.is_empty() && reports.missing.is_empty();
+        endpoint
+    });
     api::ProbeResults {
         endpoints: endpoints.collect(),
         nodes: reports.received.len(),
@@ -113,6 +113,21 @@ pub fn new_endpoints(before: &Snapshot, after: &Snapshot, operations: &[Operatio
         .collect()
 }
 
+/// Returns some endpoints that serve the services of `new` before a write, and so show their usual responses.
+pub fn former_endpoints(before: &Snapshot, new: &[Place]) -> Vec<Place> {
+    let names = BTreeSet::from_iter(new.iter().map(|place| place.service.as_str()));
+    let services = names.into_iter().filter_map(|name| find(before, name));
+    let former = services.flat_map(|service| {
+        let name = &service.id.name;
+        let is_unmarked = |address: &&str| {
+            Mark::covering(before.status(), name.as_str(), address, now()).is_none()
+        };
+        let serving = weighted(service).into_iter().filter(is_unmarked);
+        serving.take(FORMER_MAX).map(|address| place(name, address))
+    });
+    former.collect()
+}
+
 fn weighted(service: &Service) -> BTreeSet<&str> {
     let endpoints = service
         .endpoints()
@@ -135,6 +150,11 @@ pub struct Order {
     is_for_write: bool,
     /// The time limit for all probes.
     time: Duration,
+    #[serde(default)]
+    hosts: HostsByService,
+    /// Whether the caller can read statuses in the report, which a member of 0.7.0 cannot.
+    #[serde(default)]
+    wants_statuses: bool,
 }
 
 impl Order {
@@ -147,7 +167,15 @@ impl Order {
             path,
             is_for_write: false,
             time: Duration::ZERO,
+            hosts: HostsByService::new(),
+            wants_statuses: true,
         }
+    }
+
+    /// Gives the probes the hosts of real requests.
+    #[must_use]
+    pub fn with_hosts(self, hosts: HostsByService) -> Order {
+        Order { hosts, ..self }
     }
 
     /// Turns the order into one for the new `places` of a write, whose `operations` lead to the table `after`.
@@ -180,7 +208,7 @@ impl Order {
     }
 
     /// Probes the endpoints, and returns the result for each.
-    pub async fn follow(self, member: &Member<'_>) -> Result<Vec<Result<(), String>>, String> {
+    pub async fn follow(self, member: &Member<'_>) -> Result<Vec<Probed>, String> {
         let end = Instant::now() + self.time;
         let table = self
             .at_least
@@ -198,19 +226,23 @@ impl Order {
             let certificate = table.client_certificate(found);
             let certificate =
                 certificate.map_err(|name| format!("the client certificate {name} is missing"))?;
+            let Host { name, is_https } = self.hosts.get(&service).cloned().unwrap_or_default();
             let probed = member.endpoints.probe(Probe {
                 service: Arc::clone(found),
                 certificate: certificate.cloned(),
 
                 path: self.path.clone(),
+                host: name,
+                is_https,
                 is_marked,
                 hanging: None,
                 address,
             });
             let seconds = Duration::from_secs(self.time.as_secs().max(1));
-            timeout_at(end, probed)
+            let status = timeout_at(end, probed)
                 .await
-                .map_err(|_| format!("no response within {}", format_duration(seconds)))?
+                .map_err(|_| format!("no response within {}", format_duration(seconds)))??;
+            Ok(status.filter(|_| self.wants_statuses))
         };
         let probes = Vec::from_iter(self.places.iter().cloned().map(&probe));
         Ok(stream::iter(probes).buffered(CONCURRENCY).collect().await)

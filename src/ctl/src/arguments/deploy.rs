@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches as _};
+use raftgate_model::drain::WAITS;
 use raftgate_model::spelling::suggestion;
 use raftgate_model::units;
 
@@ -145,7 +146,7 @@ impl Waits {
 #[command(group = clap::ArgGroup::new("form").args(["to", "command"]).required(true), after_help = "Examples:
   raftgate deploy shop --to 10.0.1.6:8080
   raftgate deploy shop -- ssh {host} sudo systemctl restart shop
-  raftgate deploy shop --all -- ./migrate.sh")]
+  raftgate deploy shop --all --max-wait 2m -- ./migrate.sh")]
 pub struct DeployArguments {
     /// Service name
     pub service: String,
@@ -158,10 +159,13 @@ pub struct DeployArguments {
     /// Run the command once for all endpoints, while requests wait
     #[arg(long, conflicts_with = "to")]
     pub all: bool,
+    /// Time for which a request may wait while no endpoint is in use, up to 5m [default: 30s]
+    #[arg(long, value_name = "DURATION", conflicts_with = "to", value_parser = request_wait)]
+    pub max_wait: Option<Duration>,
     /// Time that an endpoint has to become ready
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = waiting_time)]
     pub ready: Duration,
-    /// Path for which a ready endpoint returns 2xx [default: the active check, or else `/` below 500]
+    /// Path for which a ready endpoint returns 2xx [default: the active check, or else `/` without 5xx or a new 4xx]
     #[arg(long, value_name = "PATH", value_parser = probe_path)]
     pub check: Option<String>,
     /// The flags of the drain
@@ -214,10 +218,8 @@ impl DeployArguments {
                 "`deploy` needs the trial's verdict to drain, so remove --detach".to_owned(),
             );
         }
-        (verification.is_wanted() && self.to.is_empty()).then(|| {
-            "--verify and --undo-on-harm need --to, because a restart creates no revision"
-                .to_owned()
-        })
+        (verification.undo_on_harm && self.to.is_empty())
+            .then(|| "--undo-on-harm needs --to, because a restart creates no revision".to_owned())
     }
 }
 
@@ -225,6 +227,11 @@ fn probe_path(text: &str) -> Result<String, &'static str> {
     text.starts_with('/')
         .then(|| text.to_owned())
         .ok_or("expected a path such as /healthz")
+}
+
+fn request_wait(text: &str) -> Result<Duration, &'static str> {
+    let time = units::duration(text).filter(|time| WAITS.contains(time));
+    time.ok_or("expected a duration from 1s to 5m, such as 2m")
 }
 
 pub(super) fn waiting_time(text: &str) -> Result<Duration, &'static str> {

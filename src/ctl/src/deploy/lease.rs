@@ -16,7 +16,7 @@ use super::{marks, persist};
 use crate::client::{CallError, Client};
 use crate::output::print::warning;
 
-/// The duration of a mark. It is below the 30 seconds for which a request waits.
+/// The duration of a mark. It is below the 30 seconds for which a request waits by default.
 pub(super) const DURATION: Duration = Duration::from_secs(25);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 /// The time for ending the marks, which otherwise lapse.
@@ -30,17 +30,24 @@ pub(super) struct Lease<'a> {
     service: &'a str,
     /// The owner of the mark that excludes other deploys.
     id: String,
+    /// The time for which the marks let requests wait, unless it is the default.
+    max_wait: Option<Duration>,
     target: Mutex<Option<String>>,
     is_lost: AtomicBool,
 }
 
 impl<'a> Lease<'a> {
-    pub(super) async fn acquire(client: &'a Client, service: &'a str) -> anyhow::Result<Lease<'a>> {
+    pub(super) async fn acquire(
+        client: &'a Client,
+        service: &'a str,
+        max_wait: Option<Duration>,
+    ) -> anyhow::Result<Lease<'a>> {
         let id = uuid::Uuid::new_v4().to_string();
         let lease = Lease {
             client,
             service,
             id,
+            max_wait,
             target: Mutex::default(),
             is_lost: AtomicBool::default(),
         };
@@ -69,6 +76,7 @@ impl<'a> Lease<'a> {
             duration: Some(format_duration(duration)),
             owner,
             renew,
+            max_wait: self.max_wait.map(format_duration),
         };
         self.client
             .change(Method::PUT, &marks::path(self.service, target), &mark)

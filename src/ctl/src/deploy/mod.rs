@@ -4,6 +4,9 @@
 //! |---|---|
 //! | `switch` | `deploy --to`: one write that is probed, judged and drained |
 //! | `restart` | `deploy -- COMMAND`: drains endpoints, runs the command, and resumes them |
+//! | `reading` | reads the counters of all nodes during a restart |
+//! | `judge` | compares the requests of a restarted endpoint with those of the others |
+//! | `waits` | follows the requests that wait during a restart |
 //! | `lease` | keeps a deploy's marks until the command ends |
 //! | `drain` | waits until endpoints are drained |
 //! | `marks` | `endpoint drain` and `endpoint resume` |
@@ -11,10 +14,13 @@
 //! The cluster knows nothing of a deploy except its marks, which end by themselves if the command is killed.
 
 pub(crate) mod drain;
+mod judge;
 mod lease;
 pub(crate) mod marks;
+mod reading;
 mod restart;
 mod switch;
+mod waits;
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -64,6 +70,8 @@ struct Report {
     ready: Vec<String>,
     /// The endpoint that a failure has left out of use.
     left_marked: Option<String>,
+    /// The number of requests that have failed while they waited for an endpoint.
+    failed_waits: u64,
 }
 
 /// Waits for the revision that a command has written, judges it, and only then drains, so that an undo finds the
@@ -134,7 +142,7 @@ async fn deploy(
         bail!("service {service} belongs to Kubernetes, which rolls it out; use `kubectl rollout`");
     }
     let mut signals = Signals::install()?;
-    let lease = Lease::acquire(client, service).await?;
+    let lease = Lease::acquire(client, service, arguments.max_wait).await?;
     let gate = ReadyGate::new(
         arguments.ready,
         arguments.check.as_deref(),
@@ -142,7 +150,7 @@ async fn deploy(
     );
     let work = async {
         if arguments.to.is_empty() {
-            restart::run(client, arguments, &gate, &lease, report).await
+            restart::run(client, arguments, &gate, flags, &lease, report).await
         } else {
             switch::run(
                 &client.with_gate(Some(gate.clone())),

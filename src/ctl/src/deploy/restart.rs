@@ -1,4 +1,5 @@
-//! Runs `deploy -- COMMAND`: drains endpoints, runs the user's command, and resumes them once they are ready.
+//! Runs `deploy -- COMMAND`: drains endpoints, runs the user's command, and resumes them once they are ready,
+//! and judges them by their requests.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -6,27 +7,29 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use itertools::Itertools as _;
 use raftgate_api::{DrainRequest, DrainState, EndpointDrain, ProbeResults, ServiceEndpoints};
-use raftgate_model::drain::{ALL, DEPLOY};
+use raftgate_model::drain::{ALL, DEFAULT_WAIT, DEPLOY};
 use raftgate_model::spec::format_duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
 use super::drain::{GRACE, of_service, round, summary, until_drained};
+use super::judge::Judge;
 use super::lease::{self, Lease};
 use super::marks::{all_addresses, described};
+use super::reading::Reader;
+use super::waits::WaitWatch;
 use super::{MISSING_ADVICE, MISSING_TIME, POLL_INTERVAL, Report, print_ready, view};
-use crate::arguments::DeployArguments;
-use crate::arguments::PLACEHOLDERS;
+use crate::arguments::{DeployArguments, PLACEHOLDERS, Verification};
+use crate::changes::impact::TooHarmful;
 use crate::client::{CallError, Client, ReadyGate};
 use crate::output::print::warning;
 use crate::output::print::{GOOD, note, out, styled};
 use crate::output::progress::Progress;
 
-/// The time for a drain during which requests wait. It leaves them enough of their 30 seconds to be served if the
-/// drain fails.
-const WAITING_GRACE: Duration = Duration::from_secs(15);
-/// The time for which a failure leaves an endpoint that is not ready out of use.
+/// The number of endpoints whose responses before the deploy are compared with those after a restart.
+const FORMER_MAX: usize = 10;
+/// The time for which a failure leaves an endpoint out of use that is not ready or has done harm.
 const FAILURE_MARK: Duration = Duration::from_secs(600);
 /// The interval at which all nodes confirm the mark while the command runs.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(2);
@@ -38,12 +41,17 @@ struct Restart<'a> {
     lease: &'a Lease<'a>,
     /// The addresses that are no replacement for a restarted endpoint.
     known: Vec<String>,
+    /// The probes of the version before the deploy.
+    former: ProbeResults,
+    reader: Reader<'a>,
+    judge: Judge<'a>,
 }
 
 pub(super) async fn run(
     client: &Client,
     arguments: &DeployArguments,
     gate: &ReadyGate,
+    flags: &Verification,
     lease: &Lease<'_>,
     report: &mut Report,
 ) -> anyhow::Result<()> {
@@ -68,12 +76,24 @@ pub(super) async fn run(
         .iter()
         .map(|endpoint| endpoint.health.address.clone())
         .collect();
+    let mut serving = targets.clone();
+    serving.retain(|address| marks.iter().all(|mark| mark.target != *address));
+    let former = if arguments.check.is_none() && !serving.is_empty() {
+        let some = serving.iter().take(FORMER_MAX).cloned().collect();
+        super::probe(client, service, gate, some).await?
+    } else {
+        ProbeResults::default()
+    };
+    let reader = Reader { client, arguments };
     let mut restart = Restart {
         client,
         arguments,
         gate,
         lease,
         known,
+        former,
+        reader,
+        judge: Judge::new(reader, flags.verify, serving).await?,
     };
     // The endpoint at which an earlier deploy has failed comes first.
     targets.sort_by_key(|address| marks.iter().all(|mark| mark.target != *address));
@@ -93,15 +113,24 @@ pub(super) async fn run(
     for (index, target) in targets.iter().enumerate() {
         let progress = (targets.len() > 1)
             .then(|| format!("; {index} of {} endpoints are done", targets.len()));
-        let result = restart.one(target, report).await;
-        result
-            .map_err(|error| anyhow!("{}{}", crate::chain(&error), progress.unwrap_or_default()))?;
+        let result = restart.one_with_waits(target, report).await;
+        result.map_err(|error| appended(&error, &progress.unwrap_or_default()))?;
     }
     for left in marks.iter().filter(|_| arguments.all) {
         lease.release(&left.target).await?;
     }
     out(format!("service {service} is {}", styled(GOOD, "deployed")));
     Ok(())
+}
+
+/// Adds `text` to an error's message, and keeps its exit status.
+fn appended(error: &anyhow::Error, text: &str) -> anyhow::Error {
+    let message = format!("{}{text}", crate::chain(error));
+    if error.is::<TooHarmful>() {
+        TooHarmful(message).into()
+    } else {
+        anyhow!(message)
+    }
 }
 
 /// Returns the addresses that have a weight.
@@ -116,6 +145,30 @@ fn used_addresses(view: &ServiceEndpoints) -> Vec<String> {
 }
 
 impl Restart<'_> {
+    /// Works like [`Restart::one`], but also fails if a request has waited in vain meanwhile.
+    async fn one_with_waits(&mut self, target: &str, report: &mut Report) -> anyhow::Result<()> {
+        let mut waits = WaitWatch::begin(self.reader).await?;
+        let mut result = tokio::select! {
+            result = self.one(target, report) => result,
+            never = waits.follow() => match never {},
+        };
+        // After a failure, requests may still wait for the mark to end, which no further call must delay.
+        if result.is_ok() {
+            result = waits.complete().await;
+        }
+        report.failed_waits += waits.failed();
+        match (result, waits.end()) {
+            (result, None) => result,
+            (Ok(()), Some(failure)) => {
+                bail!(
+                    "{} was restarted and is in use, but {failure}",
+                    described(target)
+                )
+            }
+            (Err(error), Some(failure)) => Err(appended(&error, &format!("\n  {failure}"))),
+        }
+    }
+
     /// Restarts one endpoint, or all together.
     async fn one(&mut self, target: &str, report: &mut Report) -> anyhow::Result<()> {
         let service = &self.arguments.service;
@@ -129,7 +182,13 @@ impl Restart<'_> {
             ALL => of_service(service, &all_addresses(self.client, service).await?),
             address => of_service(service, [&address.to_owned()]),
         };
-        let patience = if has_others { GRACE } else { WAITING_GRACE };
+        // Waiting requests keep enough of their time to be served if the drain fails.
+        let waiting_grace = self.arguments.max_wait.unwrap_or(DEFAULT_WAIT) / 2;
+        let patience = if has_others {
+            GRACE
+        } else {
+            GRACE.min(waiting_grace)
+        };
         let drained = self
             .drain(&mut request, patience)
             .await
@@ -148,12 +207,9 @@ impl Restart<'_> {
             report.ready.extend(addresses.clone());
         }
         let is_ready = ready.is_ok();
-        let Err(error) = ran.and(ready) else {
-            return self
-                .lease
-                .resume()
-                .await
-                .with_context(|| format!("{} could not be resumed", described(target)));
+        let error = match ran.and(ready) {
+            Ok(ready) => return self.resume(target, &ready, has_others, report).await,
+            Err(error) => error,
         };
         let state = if is_ready {
             format!("{} is ready, and in use again", described(target))
@@ -175,6 +231,57 @@ impl Restart<'_> {
             )
         };
         bail!("{}\n  {state}", crate::chain(&error))
+    }
+
+    /// Ends the mark, and judges the `ready` addresses by their requests. On harm, they are taken out of use again.
+    async fn resume(
+        &mut self,
+        target: &str,
+        ready: &[String],
+        has_others: bool,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let service = &self.arguments.service;
+        let name = if target == ALL {
+            format!("service {service}")
+        } else {
+            ready.join(", ")
+        };
+        let start = self.reader.read().await;
+        let resumed = self.lease.resume().await;
+        resumed.with_context(|| format!("{} could not be resumed", described(target)))?;
+        let judged = async { self.judge.watch(&name, target, ready, start?).await };
+        let harm = judged.await;
+        let harm = harm.with_context(|| format!("{name} is in use, but could not be judged"))?;
+        let Some(harm) = harm else {
+            return Ok(());
+        };
+        let state = if !has_others {
+            "it stays in use, because there is no other endpoint".to_owned()
+        } else if let Err(error) = self.take_out(ready, report).await {
+            format!("it could not be drained: {}", crate::chain(&error))
+        } else {
+            format!(
+                "it is drained, and stays out of use for {}; fix it and deploy again, or run `raftgate endpoint \
+                 resume {service}`",
+                format_duration(FAILURE_MARK)
+            )
+        };
+        bail!(TooHarmful(format!(
+            "since its restart, {name} {harm}\n  {state}"
+        )))
+    }
+
+    /// Marks harmful endpoints beyond the end of this command, and drains them.
+    async fn take_out(&self, addresses: &[String], report: &mut Report) -> anyhow::Result<()> {
+        for address in addresses {
+            self.lease.mark(address).await?;
+            self.lease.leave_marked(FAILURE_MARK).await?;
+            report.left_marked = Some(address.clone());
+        }
+        let request = of_service(&self.arguments.service, addresses);
+        until_drained(self.client, request, &self.arguments.closing, GRACE).await?;
+        Ok(())
     }
 
     /// Returns true if other endpoints can serve the requests. Fails if `address` is the last ready one of several.
@@ -305,7 +412,10 @@ impl Restart<'_> {
     }
 
     async fn probe(&self, addresses: Vec<String>) -> Result<ProbeResults, CallError> {
-        super::probe(self.client, &self.arguments.service, self.gate, addresses).await
+        let service = &self.arguments.service;
+        let mut probes = super::probe(self.client, service, self.gate, addresses).await?;
+        probes.fail_new_refusals(&self.former);
+        Ok(probes)
     }
 
     /// Waits for `time` until the endpoint or a new one is ready, or until all are. Returns the ready addresses.

@@ -39,6 +39,15 @@ impl Gateway {
 
     /// Marks endpoints of service `s`.
     pub(super) fn mark(&mut self, target: impl ToString, seconds: u64) {
+        self.mark_with_wait(target, seconds, None);
+    }
+
+    pub(super) fn mark_with_wait(
+        &mut self,
+        target: impl ToString,
+        seconds: u64,
+        wait_millis: Option<u64>,
+    ) {
         let millis = 1000 * seconds;
         let until = raftgate_base::clock::now().plus_millis(millis);
         self.claim(
@@ -48,6 +57,7 @@ impl Gateway {
                 actor: "a".into(),
                 until,
                 millis,
+                wait_millis,
             }),
         );
     }

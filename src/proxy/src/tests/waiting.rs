@@ -87,6 +87,30 @@ fn a_wait_ends_with_its_limit_or_the_timeout_of_the_rule_or_the_client() {
 }
 
 #[test]
+fn a_mark_can_raise_the_wait_and_the_results_are_counted() {
+    let mut gateway = Gateway::to(&Backend::responding(OK));
+    gateway.mark_with_wait(ALL, 600, Some(60_000));
+    let mut late = gateway.sent(POST);
+    gateway.await_waiting(1);
+    pass(20_000);
+    let mut served = gateway.sent(POST);
+    let leaving = gateway.sent(GET);
+    gateway.await_waiting(3);
+    drop(leaving);
+    gateway.await_waiting(2);
+    pass(39_000);
+    let waits = gateway.count().waits;
+    assert_eq!((waits.failed, waits.abandoned), (0, 1));
+    assert!(waits.time_left.unwrap().as_millis() <= 1000, "{waits:?}");
+    pass(1100);
+    assert_eq!(status(&late.response()), 503);
+    gateway.resume(ALL);
+    assert_eq!(status(&passing(|| served.response())), 200);
+    let waits = gateway.count().waits;
+    assert_eq!((waits.failed, waits.time_left), (1, None));
+}
+
+#[test]
 fn only_wait_for_endpoint_makes_a_refused_request_wait_for_a_new_endpoint() {
     let backend = Backend::responding(OK);
     let mut gateway = Gateway::to(&backend);

@@ -302,7 +302,7 @@ impl Worker {
                 };
                 UseReport {
                     endpoints: places.iter().map(drain).collect(),
-                    waiting: 0,
+                    ..UseReport::default()
                 }
             }
         }
@@ -344,6 +344,7 @@ impl Worker {
         UseReport {
             endpoints: endpoints.into_iter().collect(),
             waiting: self.waiting.count(service),
+            waits: self.waiting.results(service),
         }
     }
 

@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raftgate_base::{memory, time};
+use raftgate_model::drain::DEFAULT_WAIT;
 use raftgate_model::{Name, ResourceKey, Revision};
 use raftgate_table::{CompiledRule, Matched, Service, ServiceId, Snapshot};
+use raftgate_upstream::census::Waits;
 use tokio::sync::oneshot;
 
 use super::Worker;
 use crate::connection::Downstream;
 use crate::exchange::forward::within;
 
-/// The time for which a request waits because of a mark.
-const MARK_WAIT: Duration = Duration::from_secs(30);
 /// The numbers of requests that a worker releases to a service in the first tick, and at most.
 const BATCH_MIN: usize = 16;
 const BATCH_MAX: usize = 256;
@@ -108,6 +108,8 @@ struct Parked {
     rule: Arc<CompiledRule>,
     /// The latest revision that is known to have `rule`.
     revision: Revision,
+    /// The time at which the request runs out of time.
+    end: Instant,
     release: oneshot::Sender<()>,
 }
 
@@ -123,6 +125,8 @@ struct Queue {
 #[derive(Debug)]
 pub(crate) struct Waiting {
     queues: RefCell<HashMap<ServiceId, Queue>>,
+    /// The results of the waits that have ended, by service.
+    ended: RefCell<HashMap<String, Waits>>,
     next_number: Cell<u64>,
     shares: Arc<Shares>,
 }
@@ -131,6 +135,7 @@ impl Waiting {
     pub(super) fn new(shares: Arc<Shares>) -> Waiting {
         Waiting {
             queues: RefCell::default(),
+            ended: RefCell::default(),
             next_number: Cell::new(0),
             shares,
         }
@@ -141,6 +146,30 @@ impl Waiting {
         let own = queues.iter().filter(|(id, _)| id.name.as_str() == service);
         own.map(|(_, queue)| queue.parked.len() as u64).sum()
     }
+
+    pub(super) fn results(&self, service: &str) -> Waits {
+        let queues = self.queues.borrow();
+        let own = queues.iter().filter(|(id, _)| id.name.as_str() == service);
+        let parked = own.flat_map(|(_, queue)| queue.parked.values());
+        let first_end = parked.map(|parked| parked.end).min();
+        Waits {
+            time_left: first_end.map(|end| end.saturating_duration_since(time::now())),
+            ..self
+                .ended
+                .borrow()
+                .get(service)
+                .copied()
+                .unwrap_or_default()
+        }
+    }
+}
+
+/// The way in which a wait has ended.
+#[derive(Debug, Clone, Copy)]
+enum Ending {
+    Released,
+    Failed(NotReleased),
+    Abandoned,
 }
 
 /// A request's seat in a queue, which becomes free when this guard is dropped.
@@ -149,8 +178,7 @@ struct Seat<'a> {
     service: &'a ServiceId,
     number: u64,
     groups: Vec<Group>,
-    /// The label for `raftgate_waits_total`.
-    result: &'static str,
+    ending: Ending,
 }
 
 impl Drop for Seat<'_> {
@@ -163,22 +191,31 @@ impl Drop for Seat<'_> {
         }
         waiting.shares.give_back(&self.groups);
         metrics.waiting_requests.dec();
-        metrics
-            .waits
-            .with_label_values(&[self.service.name.as_str(), self.result])
-            .inc();
+        self.worker.count_wait(&self.service.name, self.ending);
     }
 }
 
 impl Worker {
+    /// Counts a wait for the metrics, and for the deploy that may have caused it.
+    fn count_wait(&self, service: &Name, ending: Ending) {
+        let label = match ending {
+            Ending::Released => "released",
+            Ending::Failed(NotReleased::Full) => "full",
+            Ending::Failed(NotReleased::TimedOut) => "timed_out",
+            Ending::Abandoned => "abandoned",
+        };
+        let labels = [service.as_str(), label];
+        self.metrics.waits.with_label_values(&labels).inc();
+        let mut ended = self.waiting.ended.borrow_mut();
+        let results = ended.entry(service.to_string()).or_default();
+        results.failed += u64::from(matches!(ending, Ending::Failed(_)));
+        results.abandoned += u64::from(matches!(ending, Ending::Abandoned));
+    }
+
     /// Returns the time for which a request may wait for an endpoint of `service`, if it may wait at all.
     pub(crate) fn wait_limit(&self, service: &Service) -> Option<Duration> {
-        let name = &service.id.name;
-        service.spec.wait_for_endpoint.max(
-            self.upstreams
-                .has_marks_on(name.as_str())
-                .then_some(MARK_WAIT),
-        )
+        let of_marks = self.upstreams.wait_of_marks(service.id.name.as_str());
+        service.spec.wait_for_endpoint.max(of_marks)
     }
 
     /// Returns true if marks keep all requests away from a service.
@@ -218,7 +255,7 @@ impl Worker {
         });
         let name = &service.id.name;
         // The mark may have ended since the caller's decision, and the next tick then releases the request.
-        let end = turn.since + self.wait_limit(service).unwrap_or(MARK_WAIT);
+        let end = turn.since + self.wait_limit(service).unwrap_or(DEFAULT_WAIT);
         let end = waiter.deadline.map_or(end, |deadline| deadline.min(end));
         let mut groups = vec![
             Group::Node,
@@ -233,10 +270,7 @@ impl Worker {
                 .map(Group::Team),
         );
         if !waiting.shares.take(&groups, *NODE_MAX) {
-            self.metrics
-                .waits
-                .with_label_values(&[name.as_str(), "full"])
-                .inc();
+            self.count_wait(name, Ending::Failed(NotReleased::Full));
             return Err(NotReleased::Full);
         }
         self.metrics.waiting_requests.inc();
@@ -245,12 +279,13 @@ impl Worker {
             service: &service.id,
             number: turn.number,
             groups,
-            result: "abandoned",
+            ending: Ending::Abandoned,
         };
         let (release, released) = oneshot::channel();
         let parked = Parked {
             rule: Arc::clone(&matched.rule),
             revision: matched.snapshot.revision,
+            end,
             release,
         };
         waiting
@@ -265,8 +300,9 @@ impl Worker {
             && within(connection, Some(end), pin!(released))
                 .await
                 .is_some();
-        seat.result = if is_released { "released" } else { "timed_out" };
-        is_released.then_some(()).ok_or(NotReleased::TimedOut)
+        let result = is_released.then_some(()).ok_or(NotReleased::TimedOut);
+        seat.ending = result.map_or_else(Ending::Failed, |()| Ending::Released);
+        result
     }
 
     /// Releases the next batch of each queue whose requests can go on.

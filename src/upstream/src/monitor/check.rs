@@ -41,8 +41,8 @@ impl Check {
     }
 }
 
-/// Checks `endpoint` once. The error is a human-readable reason.
-pub(super) async fn check(endpoint: &Endpoint, settings: &Check) -> Result<(), String> {
+/// Checks `endpoint` once, and returns the status of an HTTP check. The error is a human-readable reason.
+pub(super) async fn check(endpoint: &Endpoint, settings: &Check) -> Result<Option<u16>, String> {
     let ActiveCheck {
         request,
         headers,
@@ -54,7 +54,7 @@ pub(super) async fn check(endpoint: &Endpoint, settings: &Check) -> Result<(), S
             CheckRequest::Tcp => {
                 let opened = endpoint.connect_for_check().await;
                 endpoint.counted(&opened);
-                opened.map(drop).map_err(|failure| describe(&failure))
+                opened.map(|_| None).map_err(|failure| describe(&failure))
             }
             CheckRequest::Http {
                 path,
@@ -74,7 +74,7 @@ pub(super) async fn check(endpoint: &Endpoint, settings: &Check) -> Result<(), S
                     ));
                 }
                 let Some(text) = &settings.expected_body else {
-                    return Ok(());
+                    return Ok(Some(status));
                 };
                 if response
                     .headers()
@@ -86,12 +86,13 @@ pub(super) async fn check(endpoint: &Endpoint, settings: &Check) -> Result<(), S
                     ));
                 }
                 let found = search(response.into_body(), text).await;
-                found.map_err(|problem| format!("GET {path}: {problem}"))
+                found.map_err(|problem| format!("GET {path}: {problem}"))?;
+                Ok(Some(status))
             }
             CheckRequest::Grpc { service } => {
                 let (response, _connection) =
                     send(endpoint, health_call(endpoint, service, headers)?).await?;
-                serving(response).await
+                serving(response).await.map(|()| None)
             }
         }
     };

@@ -133,7 +133,7 @@ async fn run(
     loop {
         pace.turn().await;
         let begun = time::now();
-        let result = check(&endpoint, &settings).await;
+        let result = check(&endpoint, &settings).await.map(drop);
         let elapsed = time::since(begun);
         if result.is_ok() && policy.port.is_none() {
             health.note_opened(time::now());

@@ -33,6 +33,10 @@ pub struct Probe {
     pub address: String,
     /// A path that must give 2xx, in addition to the service's own check.
     pub path: Option<String>,
+    /// The `Host` of real requests, or `None` for the endpoint's address. The active check's `host` overrides it.
+    pub host: Option<String>,
+    /// Whether real requests arrive over HTTPS, so that the endpoint gets `X-Forwarded-Proto: https`.
+    pub is_https: bool,
     /// Whether the endpoint is marked, so that an earlier ejection no longer says anything about it.
     pub is_marked: bool,
     /// The one of its IP addresses that seems to hang. Only a `GET /` that hangs too then fails the probe.
@@ -40,7 +44,7 @@ pub struct Probe {
 }
 
 /// A probe, and the receiver of its result.
-pub(super) type Job = (Probe, oneshot::Sender<Result<(), String>>);
+pub(super) type Job = (Probe, oneshot::Sender<Result<Option<u16>, String>>);
 
 impl Probe {
     /// Returns the checks that the endpoint must pass.
@@ -51,9 +55,13 @@ impl Probe {
             CheckRequest::Http { host, .. } => host.clone(),
             _ => None,
         });
+        let scheme = self.is_https.then(|| spec::HeaderValue {
+            name: http::HeaderName::from_static("x-forwarded-proto"),
+            value: http::HeaderValue::from_static("https"),
+        });
         let get = |path: &str, statuses| CheckRequest::Http {
             path: path.into(),
-            host,
+            host: host.or_else(|| self.host.as_deref().map(Into::into)),
             expected_statuses: Box::new([statuses]),
         };
         let further = match (&self.path, own) {
@@ -67,7 +75,7 @@ impl Probe {
         let further = further.map(|request| Check {
             policy: Arc::new(ActiveCheck {
                 request,
-                headers: Box::default(),
+                headers: scheme.into_iter().collect(),
                 port: None,
                 interval: TIMEOUT,
                 timeout: if self.hanging.is_some() {
@@ -137,8 +145,9 @@ impl Checker {
         endpoint
     }
 
-    /// Probes all IP addresses of an endpoint, and returns the first reason why one is not ready.
-    pub(super) async fn probe(&self, probe: &Probe) -> Result<(), String> {
+    /// Probes all IP addresses of an endpoint, and returns the first reason why one is not ready, or else
+    /// the highest status of `GET /`.
+    pub(super) async fn probe(&self, probe: &Probe) -> Result<Option<u16>, String> {
         let listed = [spec::Endpoint {
             address: probe.address.clone(),
             weight: 1,
@@ -153,12 +162,16 @@ impl Checker {
         let wanted = resolved
             .iter()
             .filter(|one| probe.hanging.as_ref().is_none_or(|id| *id == one.id));
-        try_join_all(wanted.map(|one| self.probe_one(probe, one)))
-            .await
-            .map(drop)
+        let statuses = try_join_all(wanted.map(|one| self.probe_one(probe, one))).await?;
+        let is_root = probe.path.is_none() && probe.service.spec.health_check().active.is_none();
+        Ok(statuses.into_iter().flatten().max().filter(|_| is_root))
     }
 
-    async fn probe_one(&self, probe: &Probe, resolved: &ResolvedEndpoint) -> Result<(), String> {
+    async fn probe_one(
+        &self,
+        probe: &Probe,
+        resolved: &ResolvedEndpoint,
+    ) -> Result<Option<u16>, String> {
         let is_udp = probe.service.spec.protocol == spec::Protocol::Udp;
         if is_udp && probe.path.is_none() && probe.service.spec.health_check().active.is_none() {
             return Err("a UDP service needs a `healthCheck.active` to be probed".to_owned());
@@ -173,19 +186,19 @@ impl Checker {
             // Only silence counts, because a server may close the connection for a host that it does not know.
             let ended = tokio::time::timeout(TIMEOUT, checked).await;
             return ended
-                .map(drop)
+                .map(|_| None)
                 .map_err(|_| format!("no response within {TIMEOUT:?}"));
         }
-        checked.await?;
+        let status = checked.await?.pop().flatten();
         // The balancer must agree, or requests would still avoid the endpoint.
         let Some(health) = self.registry.known_health(&probe.service.id, &resolved.id) else {
-            return Ok(());
+            return Ok(status);
         };
         health.note_opened(time::now());
         if probe.is_marked {
             health.reset_ejections();
         }
-        health.report(time::now()).map_or(Ok(()), |report| {
+        health.report(time::now()).map_or(Ok(status), |report| {
             health.hurry.notify_one();
             Err(format!(
                 "it responds, but still counts as {}",

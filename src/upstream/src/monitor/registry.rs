@@ -119,12 +119,12 @@ impl EndpointRegistry {
         .await
     }
 
-    /// Probes an endpoint on the monitor's thread.
+    /// Probes an endpoint on the monitor's thread. Returns the status if the probe accepts any below 500.
     ///
     /// # Errors
     ///
     /// Returns the reason why the endpoint is not ready.
-    pub async fn probe(&self, probe: Probe) -> Result<(), String> {
+    pub async fn probe(&self, probe: Probe) -> Result<Option<u16>, String> {
         let (sender, result) = oneshot::channel();
         let probed = async {
             self.prober.get()?.send((probe, sender)).await.ok()?;
@@ -241,10 +241,10 @@ impl EndpointRegistry {
         services.get(service)?.get(id)?.upgrade()
     }
 
-    /// Returns the numbers of all requests to an endpoint and of failed ones.
-    pub fn attempts(&self, service: &Service, id: &EndpointId) -> (u64, u64) {
+    /// Returns the numbers of all requests to an endpoint, of failed ones, and of refused ones.
+    pub fn attempts(&self, service: &Service, id: &EndpointId) -> (u64, u64, u64) {
         let health = self.known_health(&service.id, id);
-        health.map_or((0, 0), |health| health.attempts())
+        health.map_or((0, 0, 0), |health| health.attempts())
     }
 
     /// Returns an endpoint's requests in the last 20 to 40 seconds.

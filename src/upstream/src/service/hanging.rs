@@ -45,6 +45,8 @@ impl Upstreams {
 
             address: endpoint.address().to_owned(),
             path: None,
+            host: None,
+            is_https: false,
             is_marked: false,
             hanging: Some(endpoint.id().clone()),
         };

@@ -125,6 +125,15 @@ impl Upstreams {
         self.marks.running.borrow().contains_key(service)
     }
 
+    /// Returns the longest time for which a mark of a service lets requests wait, if it has a mark.
+    pub fn wait_of_marks(&self, service: &str) -> Option<Duration> {
+        let running = self.marks.running.borrow();
+        let targets = running.get(service)?.keys();
+        let stored = self.marks.stored.borrow();
+        let marks = targets.filter_map(|target| stored.get(&(service.to_owned(), target.clone())));
+        marks.map(|(mark, _)| mark.wait()).max()
+    }
+
     /// Returns the time for which an endpoint stays marked, if it is.
     pub fn marked_for(&self, service: &str, address: &str) -> Option<Duration> {
         let running = self.marks.running.borrow();

@@ -143,8 +143,13 @@ impl<'a> PassiveCheck<'a> {
                 return BreakerOutcome::Pending(Rc::clone(endpoint));
             }
         }
-        if status.as_u16() >= 400 && client.explains_response() {
-            return BreakerOutcome::Excused;
+        if status.as_u16() >= 400 {
+            if client.explains_response() {
+                return BreakerOutcome::Excused;
+            }
+            if status.is_client_error() {
+                endpoint.count_refusal();
+            }
         }
         self.note_status(endpoint, status);
         match status.is_server_error() {
