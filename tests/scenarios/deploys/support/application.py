@@ -1,4 +1,4 @@
-"""A backend for gunicorn (`wsgi`) and uvicorn (`asgi`). It appends the path of each request to received.txt."""
+"""A backend for gunicorn and Granian (`wsgi`) and uvicorn (`asgi`). It appends each request's path to received.txt."""
 
 import asyncio
 import os
