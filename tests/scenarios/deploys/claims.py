@@ -2,6 +2,7 @@
 
 import asyncio
 import pathlib
+import subprocess
 import time
 
 from rig import (
@@ -17,6 +18,10 @@ from rig import (
     start_cluster,
     until,
 )
+
+
+def connections_to(port):
+    return subprocess.check_output(["ss", "-Htn", "state", "established", f"dport = :{port}"], text=True)
 
 
 async def harmful_restart():
@@ -39,6 +44,7 @@ async def graceful_stop():
     await backend(9301, "2")
     async with Load("granian") as load:
         await run("deploy granian --to 127.0.0.1:9301 --verify=1s", parts=["You can stop it."])
+        assert not connections_to(9300), connections_to(9300)
         started = time.monotonic()
         await backend(9300)
         assert time.monotonic() - started < 15, "connections to the drained endpoint have delayed its stop"
