@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{MemberLive, MissingNode};
 
 /// An endpoint of a service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointRef {
     /// The service's name.
     pub service: String,
@@ -27,13 +27,18 @@ pub struct DrainRequest {
     pub endpoints: Option<Vec<EndpointRef>>,
 }
 
+impl DrainRequest {
+    /// The number of endpoints that one request can name.
+    pub const ENDPOINTS_MAX: usize = 1000;
+}
+
 /// The progress of a drain, from best to worst.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "camelCase")]
 pub enum DrainState {
-    /// No node sends the endpoint any further byte of a request.
+    /// No node has a connection to the endpoint, or sends it any further byte of a request.
     Drained,
     /// Something is still open, or can still choose the endpoint.
     Draining,
@@ -55,6 +60,39 @@ pub struct Drain {
     /// The number of nodes that have reported.
     pub nodes: usize,
     /// The nodes that have not, without those in the parameter `without`.
+    pub missing: Vec<MissingNode>,
+}
+
+impl Drain {
+    /// Combines the drains of different endpoints. Without any, the result is drained.
+    pub fn joined(parts: Vec<Drain>) -> Drain {
+        let states = parts.iter().map(|part| part.state);
+        let mut whole = Drain {
+            state: states.max().unwrap_or(DrainState::Drained),
+            nodes: parts
+                .iter()
+                .map(|part| part.nodes)
+                .min()
+                .unwrap_or_default(),
+            ..Drain::default()
+        };
+        for part in parts {
+            whole.endpoints.extend(part.endpoints);
+            whole.missing.extend(part.missing);
+        }
+        whole.missing.sort_by_key(|node| node.id);
+        whole.missing.dedup_by_key(|node| node.id);
+        whole
+    }
+}
+
+/// The endpoints of a service that are marked, or that the cluster is still draining.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ServiceDrains {
+    /// The endpoints, without `examples`.
+    pub endpoints: Vec<EndpointDrain>,
+    /// The nodes that have not reported.
     pub missing: Vec<MissingNode>,
 }
 
@@ -91,7 +129,8 @@ pub struct Open {
     pub websockets: u64,
     /// The event streams and gRPC streams.
     pub streams: u64,
-    /// The TCP connections, and the tunnels of other protocols.
+    /// The TCP connections, and the tunnels of other protocols. A drain also counts the connections that remain
+    /// after the last request.
     pub connections: u64,
     /// The requests of an earlier revision that can still choose the endpoint. Only a drain counts them.
     pub pending: u64,

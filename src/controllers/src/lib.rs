@@ -1,9 +1,9 @@
 //! A node's background work.
 //!
-//! Only the leader obtains certificates ([`acme`]), follows service registries ([`discovery`]), runs
-//! [`trials`], records the ages of endpoints ([`slow_start`]), and counts the nodes of [`zones`]. Every
-//! node fetches the keys of token issuers ([`jwks`]), writes its [`usage`], [`logouts`] and
-//! [`backups`], and runs the [`judge`] of revisions and the [`drains`] of its clients. [`members`]
+//! Only the leader obtains certificates ([`acme`]), follows service registries ([`discovery`]),
+//! runs [`trials`], completes [`drains`], records the ages of endpoints ([`slow_start`]), and
+//! counts the nodes of [`zones`]. Every node fetches the keys of token issuers ([`jwks`]), writes
+//! its [`usage`], [`logouts`] and [`backups`], and runs the [`judge`] of revisions. [`members`]
 //! queries the other nodes for these tasks and for the admin API.
 
 pub mod acme;

@@ -7,7 +7,7 @@ use raftgate_base::task::{End, Running, Task};
 use raftgate_controllers::jwks::Issuers;
 use raftgate_controllers::usage::Reporter;
 use raftgate_controllers::{
-    acme, backups, discovery, judge, login_key, logouts, reseal, slow_start, trials, zones,
+    acme, backups, discovery, drains, judge, login_key, logouts, reseal, slow_start, trials, zones,
 };
 use raftgate_model::usage::Report;
 use raftgate_raft::controller::{self, SessionKey};
@@ -88,6 +88,10 @@ impl Server {
         tasks.extend([
             Task::on_admin("verdicts", judge::run(admin.judge.clone(), metrics())),
             Task::on_admin("trials", trials::run(admin.trials.clone())),
+            Task::on_admin(
+                "drains",
+                drains::running::run(node(), admin.members.clone()),
+            ),
             Task::on_admin("guards", admin.check_guards()),
             Task::on_admin("key-check", admin.check_keys()),
             Task::on_admin("losses", admin.sample_losses()),

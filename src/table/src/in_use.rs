@@ -117,12 +117,13 @@ impl Snapshot {
         })
     }
 
-    /// Returns true if a request for a service can choose an address, whether or not anything leads to the service.
-    pub fn offers(&self, service: &str, address: &str, has_sessions: bool) -> bool {
+    /// Returns the addresses that a request for a service can choose, whether or not anything leads to the service.
+    pub fn offered(&self, service: &str, has_sessions: bool) -> BTreeSet<&str> {
         let found = Name::in_effect(service)
             .ok()
             .and_then(|name| self.service(&name));
-        found.is_some_and(|found| addresses((found, has_sessions)).any(|own| own == address))
+        let all = found.map(|found| addresses((found, has_sessions)));
+        all.into_iter().flatten().collect()
     }
 
     /// Returns a copy in which the resources that `operations` put are replaced. The copy has no dynamic endpoints

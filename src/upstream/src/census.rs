@@ -25,13 +25,14 @@ pub struct Place {
 pub enum Question {
     /// Counts what is open at the endpoints of a service.
     Count(String),
-    /// Counts what is open at endpoints or can still reach them. At those that are out of use, it also ends
-    /// the streams whose time has come, so it must be repeated until nothing is open.
-    Drain(Vec<Place>, Closing),
+    /// Counts what is open at endpoints or can still reach them. With a [`Closing`], it also closes the idle
+    /// connections of those that are out of use and ends the streams whose time has come, so it must be repeated
+    /// until nothing is open.
+    Drain(Vec<Place>, Option<Closing>),
 }
 
 /// The way in which a drain ends what is open.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Closing {
     /// The time that streams get, or `None` for the default.
     pub grace: Option<Duration>,
@@ -52,7 +53,8 @@ pub struct EndpointUse {
     pub websockets: u64,
     /// The event streams and gRPC streams.
     pub streams: u64,
-    /// The TCP connections, and the tunnels of other protocols.
+    /// The TCP connections, and the tunnels of other protocols. A drain also counts the connections that remain
+    /// after the last request.
     pub connections: u64,
     /// The requests of a former table that can still choose the endpoint.
     pub pending: u64,

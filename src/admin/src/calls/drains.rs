@@ -6,7 +6,7 @@ use raftgate_api::openapi::{Parameter, Right, Values};
 
 use super::entry::{Entry, Group};
 use super::parameters::{CHECK, FORCE, GRACE, SERVICE, WITHOUT, path, query};
-use crate::drains::{drain, marks, ready};
+use crate::drains::{drain, marks, ready, running};
 
 const TARGET: Parameter = path(
     "target",
@@ -17,6 +17,11 @@ const OWNER: Parameter = query(
     "owner",
     Values::Text,
     "Ends the mark only if it has this owner.",
+);
+const DRAIN: Parameter = query(
+    "drain",
+    Values::Flag,
+    "Also has the cluster drain the marked endpoints, with the default `grace`.",
 );
 
 pub(super) fn entries() -> Vec<Entry> {
@@ -49,18 +54,29 @@ pub(super) fn entries() -> Vec<Entry> {
             .body::<api::DrainRequest>()
             .returns::<api::Drain>(
                 200,
-                "The current state. Repeat the call until it is `drained`.",
+                "The current state. The cluster continues the drain. Repeat the call to wait until it is `drained`.",
             )
+            .fails(&[404]),
+        group
+            .needing(Right::Read)
+            .get(
+                "/v1/services/{service}/drains",
+                running::list,
+                "listDrains",
+                "Show the endpoints that are marked or being drained",
+            )
+            .accepts(&[SERVICE])
+            .returns::<api::ServiceDrains>(200, "The current states.")
             .fails(&[404]),
         group
             .call(
                 Method::PUT,
                 mark,
-                marks::put,
+                running::mark,
                 "putMark",
                 "Take endpoints out of use for some time",
             )
-            .accepts(&[SERVICE, TARGET])
+            .accepts(&[SERVICE, TARGET, DRAIN])
             .body::<api::MarkRequest>()
             .returns::<api::Marks>(200, "The mark is committed.")
             .fails(&[404, 504]),

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use raftgate_api::{self as api, DrainState, MissingNode};
-use raftgate_controllers::drains::{drain, place};
+use raftgate_controllers::drains::{drain, place, running};
 use raftgate_model::access::Scope;
 use raftgate_model::{Kind, Name, NodeId, ResourceKey, Revision, State, units};
 use raftgate_table::Snapshot;
 use raftgate_upstream::census::{Closing, Place};
 
-use super::{check_any_node, check_count, check_listed, sharing, skipped_nodes};
+use super::{check_any_node, check_count, sharing, skipped_nodes};
 use crate::Shared;
 use crate::access::Principal;
 use crate::protocol::body::offload;
@@ -102,40 +102,52 @@ impl DrainOptions {
         drain
     }
 
-    /// Queries all members once.
+    /// Queries all members once, and leaves the unfinished drains to the cluster.
     async fn round(
         &self,
         shared: &Shared,
         call: &Call,
         places: &[Place],
     ) -> Result<api::Drain, Problem> {
-        check_count(places)?;
         check_any_node(shared, &self.skipped)?;
         if places.is_empty() {
-            return Ok(api::Drain {
-                state: DrainState::Drained,
-                ..api::Drain::default()
-            });
+            return Ok(api::Drain::joined(Vec::new()));
         }
         let state = call.read(shared).await?;
         let client = &call.principal;
         let may_name = |route: &str| client.sees(route) && client.services.is_none();
-        let order = drain::Order::new(&state, places.to_vec(), self.closing);
+        let order = drain::Order::new(&state, places.to_vec(), Some(self.closing));
         let mut drain = drain::round(&shared.members, order, &self.skipped, may_name).await;
-        let listers = sharing::listers(shared, places).await?;
-        for (endpoint, names) in drain.endpoints.iter_mut().zip(listers) {
-            let is_visible = |name: &Name| check_own(&call.principal, name.as_str()).is_ok();
-            let shown = names.iter().map(|name| {
-                if is_visible(name) {
-                    name.as_str()
-                } else {
-                    "of another team"
-                }
-            });
-            endpoint.shared_with = shown.unique().map(str::to_owned).collect();
-        }
+        let unstored = running::unstored(state.status(), &drain, self.closing);
+        running::store(&shared.members, &unstored, self.closing, call.deadline)
+            .await
+            .map_err(|error| {
+                Problem::unavailable(format!("the drain cannot be stored: {error}"))
+            })?;
+        add_sharing(shared, client, places, &mut drain).await?;
         Ok(drain)
     }
+}
+
+/// Adds the other services that list the backends of `places`, which are the endpoints of `drain`.
+pub(super) async fn add_sharing(
+    shared: &Shared,
+    client: &Principal,
+    places: &[Place],
+    drain: &mut api::Drain,
+) -> Result<(), Problem> {
+    let listers = sharing::listers(shared, places).await?;
+    for (endpoint, names) in drain.endpoints.iter_mut().zip(listers) {
+        let shown = names.iter().map(|name| {
+            if check_own(client, name.as_str()).is_ok() {
+                name.as_str()
+            } else {
+                "of another team"
+            }
+        });
+        endpoint.shared_with = shown.unique().map(str::to_owned).collect();
+    }
+    Ok(())
 }
 
 /// The endpoints to drain.
@@ -222,25 +234,30 @@ fn check_named(
     })
 }
 
-/// Fails unless a team may edit the service, and the address is one that the service lists or that the team could
-/// add. Otherwise it could guess the addresses of other teams.
+/// Fails unless a team may edit the service of `places`, and each address is one that the service lists or that the
+/// team could add. Otherwise it could guess the addresses of other teams.
 fn check_in_scope(
     scope: &Scope,
     state: &State,
     table: &Snapshot,
-    place: &Place,
+    places: &[Place],
 ) -> Result<(), Problem> {
-    let service = Name::in_effect(&place.service)
-        .ok()
-        .and_then(|name| table.service(&name));
-    if let Some(service) = service {
+    let name = places
+        .first()
+        .and_then(|place| Name::in_effect(&place.service).ok());
+    let mut listed = BTreeSet::new();
+    if let Some(service) = name.and_then(|name| table.service(&name)) {
         check_replaced(
             scope,
             state,
             &ResourceKey::new(Kind::Service, service.id.name.clone()),
         )?;
+        listed.extend(service.endpoints().iter().map(|endpoint| &endpoint.address));
     }
-    if service.is_none_or(|service| check_listed(service, &place.address).is_err()) {
+    for place in places
+        .iter()
+        .filter(|place| !listed.contains(&place.address))
+    {
         scope.check_address(&place.address)?;
     }
     Ok(())
@@ -263,7 +280,9 @@ pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> 
             let places = endpoints
                 .into_iter()
                 .map(|api::EndpointRef { service, address }| Place { service, address });
-            Subject::Places(BTreeSet::from_iter(places).into_iter().collect())
+            let places = Vec::from_iter(BTreeSet::from_iter(places));
+            check_count(&places)?;
+            Subject::Places(places)
         }
         _ => {
             return Err(Problem::invalid_at(
@@ -276,8 +295,8 @@ pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> 
     if let Some(scope) = &call.principal.scope {
         let (state, table) = (shared.admin.cluster.state(), shared.admin.live.load());
         places
-            .iter()
-            .try_for_each(|place| check_in_scope(scope, &state, &table, place))?;
+            .chunk_by(|one, other| one.service == other.service)
+            .try_for_each(|places| check_in_scope(scope, &state, &table, places))?;
     }
     let drain = options.round(&shared, &call, &places).await?;
     // The change that has taken the endpoints out of use is audited, so only the cutting of requests is new.

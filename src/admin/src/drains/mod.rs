@@ -4,14 +4,17 @@
 //! |---|---|
 //! | `ready` | selects and checks the endpoints to probe, before a write or after a restart |
 //! | `drain` | selects and checks the endpoints to drain |
+//! | `running` | starts a drain together with a mark, and shows the drains of a service |
 //! | `sharing` | finds the other services that list a drained backend |
 //! | `marks` | takes endpoints out of use without an edit |
 //!
-//! [`raftgate_controllers::drains`] runs the probes and drains. The cluster stores only marks.
+//! [`raftgate_controllers::drains`] runs the probes and drains. The cluster stores marks and
+//! unfinished drains.
 
 pub(crate) mod drain;
 pub(crate) mod marks;
 pub(crate) mod ready;
+pub(crate) mod running;
 mod sharing;
 
 use std::sync::Arc;
@@ -26,8 +29,8 @@ use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::write::scoped::check_replaced;
 
-/// The number of endpoints that one call can probe or drain.
-const ENDPOINTS_MAX: usize = 1000;
+/// The number of endpoints that one call can probe, or name for a drain.
+const ENDPOINTS_MAX: usize = raftgate_api::DrainRequest::ENDPOINTS_MAX;
 
 /// Returns the live table, once every new request gets at least the versions of `state`.
 async fn current_table(shared: &Shared, state: &State) -> Result<Arc<Snapshot>, Problem> {

@@ -97,6 +97,7 @@ async fn every_described_response_of_every_call_occurs() {
             "POST /v1/services/a/probes",
             json!({"addresses": ["127.0.0.1:9002"]}),
         ),
+        ("GET /v1/services/a/drains", Value::Null),
         ("DELETE /v1/services/a/marks/all", Value::Null),
         ("GET /v1/revisions/1/live", Value::Null),
         ("GET /v1/advice", Value::Null),

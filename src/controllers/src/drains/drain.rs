@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use raftgate_api::{self as api, DrainState, MissingNode};
 use raftgate_base::clock::now;
 use raftgate_model::drain::Silenced;
@@ -18,6 +19,11 @@ use crate::members::{Members, Reports};
 const STORING_TIME: Duration = Duration::from_millis(100);
 /// The time that must be left for another round.
 const ROUND_TIME: Duration = Duration::from_millis(700);
+
+/// The number of endpoints in one query, which keeps it within the size and the time of a call between members.
+const PART_LENGTH: usize = 1000;
+/// The number of queries that are in flight for one round.
+pub(super) const CONCURRENCY: usize = 4;
 
 /// Repeats `round` until nothing is open, an endpoint is still in use, or no time is left. Returns
 /// the last result, and the error if a round has failed.
@@ -42,6 +48,32 @@ where
 /// Queries all members once. The `skipped` ones need not respond. `may_name` tells whether an example
 /// may name a route.
 pub async fn round(
+    members: &Members,
+    order: Order,
+    skipped: &[NodeId],
+    may_name: impl Fn(&str) -> bool,
+) -> api::Drain {
+    let parts = order.places.chunks(PART_LENGTH).map(|places| {
+        let places = places.to_vec();
+        query_part(members, Order { places, ..order }, skipped, &may_name)
+    });
+    let parts = stream::iter(Vec::from_iter(parts)).buffered(CONCURRENCY);
+    api::Drain::joined(parts.collect().await)
+}
+
+/// Queries only this node, which proves nothing about the endpoints' states.
+pub(super) async fn own_round(members: &Members, order: Order) -> api::Drain {
+    let id = members.cluster.status().node_id;
+    let places = order.places.clone();
+    let report = members.one(id, id, Drain(order)).await;
+    let reports = Reports {
+        received: Vec::from_iter(report.map(|report| (id, report))),
+        missing: Vec::new(),
+    };
+    summary(&places, reports, |_| false)
+}
+
+async fn query_part(
     members: &Members,
     order: Order,
     skipped: &[NodeId],
@@ -160,12 +192,13 @@ pub fn open(usage: &EndpointUse) -> api::Open {
 pub struct Order {
     at_least: Versions,
     places: Vec<Place>,
-    closing: Closing,
+    /// `None` only counts. A member of version 0.7.0 cannot read that, and so closes nothing either.
+    closing: Option<Closing>,
 }
 
 impl Order {
     /// Creates an order that each member follows once it serves `state`.
-    pub fn new(state: &State, places: Vec<Place>, closing: Closing) -> Order {
+    pub fn new(state: &State, places: Vec<Place>, closing: Option<Closing>) -> Order {
         Order {
             at_least: Versions::of(state),
             places,

@@ -4,12 +4,14 @@
 //! |---|---|
 //! | [`probe`] | probes endpoints from every node |
 //! | [`drain`] | finds out whether any node can still send something to endpoints, and ends their streams |
+//! | [`running`] | stores the unfinished drains, and repeats their rounds until they end |
 //!
-//! A probe and a drain are each one query to all members, which the calling node repeats. They store
-//! nothing. The admin API decides which endpoints a client may name.
+//! A probe and a drain are each one query to all members, which must be repeated. The
+//! admin API decides which endpoints a client may name.
 
 pub mod drain;
 pub mod probe;
+pub mod running;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,7 +2,8 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
-use std::sync::{Mutex, mpsc};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use raftgate_model::Kind::{Policy, Route, Service};
@@ -15,6 +16,7 @@ use super::clock::{pass, pass_until, passing};
 use super::gateway::{Backend, Client, Gateway, OK, block_until, field, refusing, service, status};
 use super::revocations::{assert_open, streaming, websocket};
 use super::tunnels::block_on;
+use super::{frames, gateway, http2_backends};
 
 pub(super) const GET: &str = "GET / HTTP/1.1\r\nHost: a.example\r\n\r\n";
 
@@ -61,6 +63,10 @@ impl Gateway {
     }
 
     fn drain_with(&self, service: &str, address: SocketAddr, closing: Closing) -> EndpointUse {
+        self.round(service, address, Some(closing))
+    }
+
+    fn round(&self, service: &str, address: SocketAddr, closing: Option<Closing>) -> EndpointUse {
         let place = Place {
             service: service.into(),
             address: address.to_string(),
@@ -415,4 +421,117 @@ fn a_retry_chooses_among_the_current_endpoints() {
         .unwrap();
     assert_eq!(status(&passing(|| client.response())), 200);
     assert_eq!((old.seen().len(), new.seen().len()), (1, 1));
+}
+
+/// A gateway that has one idle connection to its backend.
+struct Idle {
+    gateway: Gateway,
+    address: SocketAddr,
+    protocol: &'static str,
+    /// The number of the backend's connections.
+    open: Arc<AtomicUsize>,
+    /// The client, for which a connection that is logged in stays open.
+    _client: Client,
+}
+
+impl Idle {
+    /// Returns a gateway for each kind of pool, after each way of taking its endpoint out of use.
+    fn out_of_use() -> impl Iterator<Item = Idle> {
+        let logs_in = GET.replace("\r\n\r\n", "\r\nAuthorization: NTLM a\r\n\r\n");
+        let cases = itertools::iproduct!(
+            ["http1", "h2c"],
+            [GET.to_owned(), logs_in],
+            ["mark", "weight", "removal"]
+        );
+        cases.map(|(protocol, request, way)| {
+            let mut idle = Idle::start(protocol, &request);
+            assert!(idle.gateway.drain_once(idle.address).is_in_use);
+            match way {
+                "mark" => idle.gateway.mark(idle.address, 600),
+                "weight" => idle.list(json!([{"address": idle.address, "weight": 0}])),
+                _ => idle.list(json!([{"address": refusing()}])),
+            }
+            idle
+        })
+    }
+
+    fn start(protocol: &'static str, request: &str) -> Idle {
+        let open = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&open);
+        let backend = Backend::raw(move |mut stream| {
+            count.fetch_add(1, SeqCst);
+            stream.set_read_timeout(None).unwrap();
+            if protocol == "h2c" {
+                let mut wire = http2_backends::begin(stream).unwrap();
+                while let Some(frame) = wire.frame() {
+                    if frame.kind == frames::HEADERS {
+                        wire.send(&frames::head(frame.stream, true, &[(":status", "200")]));
+                    }
+                }
+            } else {
+                while gateway::read_message(&mut stream, &mut Vec::new()).1 {
+                    stream.write_all(OK.as_bytes()).unwrap();
+                }
+            }
+            count.fetch_sub(1, SeqCst);
+        });
+        let spec = json!({"protocol": protocol, "endpoints": [{"address": backend.address}]});
+        let gateway = http2_backends::gateway_to(spec);
+        let mut client = gateway.sent(request);
+        assert_eq!(status(&client.response()), 200);
+        block_until("the request has ended", || {
+            gateway.count().endpoints.is_empty()
+        });
+        Idle {
+            gateway,
+            address: backend.address,
+            protocol,
+            open,
+            _client: client,
+        }
+    }
+
+    fn list(&mut self, endpoints: serde_json::Value) {
+        let spec = json!({"protocol": self.protocol, "endpoints": endpoints});
+        self.gateway.put(&[(Service, "s", spec)]);
+    }
+
+    fn is_closed(&self) -> bool {
+        self.open.load(SeqCst) == 0
+    }
+}
+
+#[test]
+fn a_drain_counts_idle_connections_until_it_has_closed_them() {
+    for idle in Idle::out_of_use() {
+        for _ in 0..2 {
+            assert_eq!(idle.gateway.round("s", idle.address, None).connections, 1);
+        }
+        block_until("drained", || {
+            idle.gateway.drain_once(idle.address).connections == 0
+        });
+        block_until("the backend has no connection", || idle.is_closed());
+    }
+}
+
+#[test]
+fn idle_connections_of_an_unused_endpoint_close_early_without_a_drain() {
+    for idle in Idle::out_of_use() {
+        let started = raftgate_base::time::now();
+        pass_until("the backend has no connection", || idle.is_closed());
+        assert!(raftgate_base::time::since(started) < Duration::from_secs(55));
+    }
+}
+
+#[test]
+fn a_round_that_only_counts_ends_no_stream() {
+    let backend = streaming();
+    let mut gateway = Gateway::to(&backend);
+    let mut socket = websocket(&gateway, "A: b");
+    gateway.mark(backend.address, 600);
+    for _ in 0..2 {
+        assert_eq!(gateway.round("s", backend.address, None).websockets, 1);
+        pass(3000);
+    }
+    assert_open(&mut socket);
 }

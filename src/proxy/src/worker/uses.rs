@@ -3,7 +3,7 @@
 //! A request only writes its own entry. The counting happens when a [`Question`] arrives.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -118,14 +118,9 @@ impl Entry {
         }
     }
 
-    /// Returns true if the entry can still choose an endpoint that no new request can. `is_offered` is true if the
-    /// current version of its service has the endpoint, from which a retry chooses.
-    fn may_choose(
-        &mut self,
-        Place { service, address }: &Place,
-        is_offered: bool,
-        live: &Snapshot,
-    ) -> bool {
+    /// Returns true if the entry can still choose endpoints of a service that no new request can. `is_offered` is true
+    /// if the current version of the service has them, from which a retry chooses. Otherwise the entry's own must.
+    fn may_choose(&mut self, service: &str, is_offered: bool, live: &Snapshot) -> bool {
         let (Some(table), Some(rule)) = (&self.table, &self.rule) else {
             return false;
         };
@@ -133,9 +128,6 @@ impl Entry {
             return false;
         }
         let sent = table.may_send(rule, service);
-        if !is_offered && !table.offers(service, address, sent == Some(true)) {
-            return false;
-        }
         if table.may_call(rule, service, self.place.is_some()) {
             return true;
         }
@@ -150,7 +142,7 @@ impl Entry {
         let is_elsewhere = !is_offered
             && self.kind == Kind::Request
             && match &self.place {
-                Some(place) => place.service == *service,
+                Some(place) => place.service == service,
                 None => self.buffers_for.as_ref().is_some_and(finds_another),
             };
         self.is_barred |= is_elsewhere;
@@ -270,38 +262,105 @@ impl Drop for Use {
     }
 }
 
-/// A question, with the endpoints in it that the live table uses unless they are marked.
+/// A question, with the facts about its endpoints that are the same for all workers.
 #[derive(Debug)]
 pub(crate) struct Prepared {
     question: Question,
-    routed: Vec<Place>,
+    /// The endpoints that the live table uses unless they are marked.
+    routed: HashSet<Place>,
+    /// The endpoints that the current versions of their services have.
+    offered: HashSet<Place>,
+}
+
+impl Prepared {
+    fn new(question: Question, live: &Snapshot) -> Prepared {
+        let mut routed = HashSet::new();
+        let mut offered = HashSet::new();
+        if let Question::Drain(places, _) = &question {
+            let used = live.endpoints_in_use();
+            let used = used
+                .iter()
+                .map(|(service, address)| (service.as_str(), *address));
+            let used = BTreeSet::from_iter(used);
+            let is_used = |place: &&Place| used.contains(&(&*place.service, &*place.address));
+            routed.extend(places.iter().filter(is_used).cloned());
+            for (service, places) in places.iter().into_group_map_by(|place| &place.service) {
+                let current = live
+                    .with_trials()
+                    .flat_map(|table| table.offered(service, false));
+                let current = HashSet::<&str>::from_iter(current);
+                let own = places
+                    .into_iter()
+                    .filter(|place| current.contains(&*place.address));
+                offered.extend(own.cloned());
+            }
+        }
+        Prepared {
+            question,
+            routed,
+            offered,
+        }
+    }
+}
+
+/// One endpoint of a drain, with what a worker has found there.
+struct Target<'a> {
+    place: &'a Place,
+    is_routed: bool,
+    is_offered: bool,
+    /// The default time for its streams.
+    stream_grace: Duration,
+    closing: Option<Closing>,
+    usage: EndpointUse,
+}
+
+impl Target<'_> {
+    /// Counts an entry that is at the endpoint or can still choose it, and ends the entry if its time has come.
+    fn note(&mut self, key: usize, entry: &mut Entry, is_there: bool, now: Instant) {
+        let usage = &mut self.usage;
+        if is_there {
+            entry.kind().count(usage);
+        } else {
+            usage.pending += 1;
+        }
+        if usage.is_in_use {
+            entry.drained_since = None;
+            return;
+        }
+        if (entry.kind() == Kind::Request || !is_there) && usage.examples.len() < EXAMPLES_MAX {
+            usage.examples.push(entry.example(now));
+        }
+        if let Some(closing) = self.closing
+            && (is_there || entry.place.is_none() || entry.kind() == Kind::Request)
+        {
+            entry.drain(key, closing, self.stream_grace, now);
+        }
+    }
+
+    /// Returns true if the endpoint is out of use, and no entry is there.
+    fn is_idle(&self) -> bool {
+        let usage = &self.usage;
+        !usage.is_in_use
+            && usage.requests + usage.websockets + usage.streams + usage.connections == 0
+    }
 }
 
 impl Worker {
     /// Responds to a question.
-    pub(super) fn census(&self, Prepared { question, routed }: &Prepared) -> UseReport {
+    pub(super) fn census(&self, prepared: &Prepared) -> UseReport {
         self.upstreams.follow_marks(&self.live.load());
-        match question {
+        match &prepared.question {
             Question::Count(service) => self.count(service),
             Question::Drain(places, closing) => {
-                // The old process of a restart starts no further request with its table, but still follows the marks.
-                let is_marked = |place: &Place| {
-                    self.upstreams
-                        .marked_for(&place.service, &place.address)
-                        .is_some()
-                };
-                let is_routed = |place| {
-                    routed.contains(place)
-                        && (!self.connections.is_outdated.get() || is_marked(place))
-                };
-                let drain = |place| {
-                    (
-                        Place::clone(place),
-                        self.drain(place, is_routed(place), *closing),
-                    )
-                };
+                let mut targets = self.targets(prepared, places, *closing);
+                let indexes = HashMap::from_iter(places.iter().zip(0..));
+                self.drain_entries(&mut targets, &indexes);
+                self.drain_connections(&mut targets, &indexes);
+                let endpoints = targets
+                    .into_iter()
+                    .map(|target| (target.place.clone(), target.usage));
                 UseReport {
-                    endpoints: places.iter().map(drain).collect(),
+                    endpoints: endpoints.collect(),
                     waiting: 0,
                 }
             }
@@ -347,51 +406,101 @@ impl Worker {
         }
     }
 
-    fn drain(&self, place: &Place, is_routed: bool, closing: Closing) -> EndpointUse {
+    /// Returns a target for each place, in their order.
+    fn targets<'a>(
+        &self,
+        prepared: &Prepared,
+        places: &'a [Place],
+        closing: Option<Closing>,
+    ) -> Vec<Target<'a>> {
+        let mut services = HashMap::new();
+        let target = |place: &'a Place| {
+            let service = &place.service;
+            let (has_marked_all, waiting) = *services
+                .entry(service)
+                .or_insert_with(|| (self.has_marked_all(service), self.waiting.count(service)));
+            let marked_for = self.upstreams.marked_for(service, &place.address);
+            // The old process of a restart starts no further request with its table, but still follows the marks.
+            let is_routed = prepared.routed.contains(place)
+                && (!self.connections.is_outdated.get() || marked_for.is_some());
+            Target {
+                place,
+                is_routed,
+                is_offered: prepared.offered.contains(place),
+                stream_grace: if has_marked_all { SHORT_GRACE } else { GRACE },
+                closing,
+                usage: EndpointUse {
+                    is_in_use: is_routed && marked_for.is_none(),
+                    marked_for: marked_for.filter(|_| is_routed),
+                    waiting,
+                    ..EndpointUse::default()
+                },
+            }
+        };
+        places.iter().map(target).collect()
+    }
+
+    /// Passes each entry to the target at which it is, and to those that it can still choose. A drain can have
+    /// thousands of targets, so the work for an entry is done once for each service.
+    fn drain_entries(&self, targets: &mut [Target<'_>], indexes: &HashMap<&Place, usize>) {
         let now = time::now();
-        let marked_for = self
-            .upstreams
-            .marked_for(&place.service, &place.address)
-            .filter(|_| is_routed);
-        let mut usage = EndpointUse {
-            is_in_use: is_routed && marked_for.is_none(),
-            marked_for,
-            waiting: self.waiting.count(&place.service),
-            ..EndpointUse::default()
-        };
-        let stream_grace = if self.has_marked_all(&place.service) {
-            SHORT_GRACE
-        } else {
-            GRACE
-        };
         let live = self.live.load();
-        let is_offered = live
-            .with_trials()
-            .any(|table| table.offers(&place.service, &place.address, false));
+        let unrouted = (0..targets.len()).filter(|index| !targets[*index].is_routed);
+        let unrouted = unrouted.into_group_map_by(|index| {
+            let Target {
+                place, is_offered, ..
+            } = targets[*index];
+            (place.service.as_str(), is_offered)
+        });
+        // The targets among which the requests of one table choose.
+        let mut choices = HashMap::new();
         for (key, entry) in self.uses.0.borrow_mut().iter_mut() {
             if entry.starts_again && !self.connections.is_outdated.get() {
                 continue;
             }
-            let is_there = entry.place.as_deref() == Some(place);
-            if is_there {
-                entry.kind().count(&mut usage);
-            } else if !is_routed && entry.may_choose(place, is_offered, &live) {
-                usage.pending += 1;
-            } else {
+            let there = entry.place.as_deref().and_then(|place| indexes.get(place));
+            if let Some(index) = there {
+                targets[*index].note(key, entry, true, now);
+            }
+            let Some((table, rule)) = entry.table.clone().zip(entry.rule.clone()) else {
                 continue;
-            }
-            if usage.is_in_use {
-                entry.drained_since = None;
-                continue;
-            }
-            if (entry.kind() == Kind::Request || !is_there) && usage.examples.len() < EXAMPLES_MAX {
-                usage.examples.push(entry.example(now));
-            }
-            if is_there || entry.place.is_none() || entry.kind() == Kind::Request {
-                entry.drain(key, closing, stream_grace, now);
+            };
+            for (&(service, is_offered), own) in &unrouted {
+                let has_sessions = table.may_send(&rule, service) == Some(true);
+                let choice = (Arc::as_ptr(&table), service, is_offered, has_sessions);
+                let choice = choices.entry(choice).or_insert_with(|| {
+                    let offered = table.offered(service, has_sessions);
+                    let is_choice = |index: &usize| {
+                        is_offered || offered.contains(&*targets[*index].place.address)
+                    };
+                    Vec::from_iter(own.iter().copied().filter(is_choice))
+                });
+                let mut others = choice
+                    .iter()
+                    .filter(|index| Some(*index) != there)
+                    .peekable();
+                if others.peek().is_some() && entry.may_choose(service, is_offered, &live) {
+                    others.for_each(|index| targets[*index].note(key, entry, false, now));
+                }
             }
         }
-        usage
+    }
+
+    /// Closes the connections that no request uses, and counts those that remain at an idle endpoint. Some backends
+    /// do not stop while they have a connection.
+    fn drain_connections(&self, targets: &mut [Target<'_>], indexes: &HashMap<&Place, usize>) {
+        self.upstreams.close_unused(|place| {
+            let target = indexes.get(place).map(|index| &targets[*index]);
+            target.is_some_and(|target| target.closing.is_some() && !target.usage.is_in_use)
+        });
+        let connections = self.upstreams.connections().into_iter();
+        let remaining =
+            connections.filter_map(|(place, count)| Some((*indexes.get(&*place)?, count)));
+        for (index, count) in
+            Vec::from_iter(remaining.filter(|(index, _)| targets[*index].is_idle()))
+        {
+            targets[index].usage.connections += count;
+        }
     }
 }
 
@@ -406,23 +515,7 @@ impl Census for Workers {
     fn ask(&self, question: Question) -> BoxFuture<'_, Option<UseReport>> {
         Box::pin(async move {
             let table = self.live.load();
-            let prepare = move || {
-                let mut routed = Vec::new();
-                if let Question::Drain(places, _) = &question {
-                    let used = table.endpoints_in_use();
-                    let used = std::collections::BTreeSet::from_iter(
-                        used.iter()
-                            .map(|(service, address)| (service.as_str(), *address)),
-                    );
-                    routed.extend(
-                        places
-                            .iter()
-                            .filter(|place| used.contains(&(&*place.service, &*place.address)))
-                            .cloned(),
-                    );
-                }
-                Arc::new(Prepared { question, routed })
-            };
+            let prepare = move || Arc::new(Prepared::new(question, &table));
             let prepared = tokio::task::spawn_blocking(prepare).await.ok()?;
             let reports = command_all(&self.commands, |reply| {
                 Command::Census(Arc::clone(&prepared), reply)
@@ -430,7 +523,11 @@ impl Census for Workers {
             .await;
             let mut sum = UseReport::default();
             reports.into_iter().for_each(|report| sum.add(report));
-            Some(sum)
+            // A report for each worker could exceed the size of a message between members.
+            Some(UseReport {
+                waiting: sum.waiting,
+                endpoints: sum.sums().into_iter().collect(),
+            })
         })
     }
 }

@@ -12,38 +12,34 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::client::TlsStream;
 
 use super::Endpoint;
-use super::counted_stream::CountedStream;
+use super::counted_stream::{Counted, CountedStream};
 use crate::addresses::Target;
 use crate::error::{ExchangeError, SendFailure};
 use crate::http1::{Http1, Wire};
 use crate::http2::{self, HandshakeError};
 use crate::monitor::host_name::HostName;
-use crate::overload::Slot;
 use crate::tls::{Secured, TlsError, TlsProblem};
 
 impl Endpoint {
-    pub(crate) async fn open_http1(&self, slot: Option<Slot>) -> Result<Box<Http1>, SendFailure> {
+    pub(crate) async fn open_http1(&self, counted: Counted) -> Result<Box<Http1>, SendFailure> {
         let stream = self.connect().await?;
         let wire = match &self.tls {
             None => Wire::Clear(stream),
             Some(tls) => Wire::Secured(Box::new(self.secure(tls, stream).await?)),
         };
-        Ok(Http1::new(wire, slot))
+        Ok(Http1::new(wire, counted))
     }
 
-    pub(crate) async fn begin_http2(
-        &self,
-        slot: Option<Slot>,
-    ) -> Result<http2::Begun, SendFailure> {
+    pub(crate) async fn begin_http2(&self, counted: Counted) -> Result<http2::Begun, SendFailure> {
         let stream = self.connect().await?;
         let stream: LocalStream = match &self.tls {
             None => Box::new(CountedStream {
                 stream,
-                _slot: slot,
+                _counted: counted,
             }),
             Some(tls) => Box::new(CountedStream {
                 stream: self.secure(tls, stream).await?,
-                _slot: slot,
+                _counted: counted,
             }),
         };
         let begun = http2::handshake(stream).await;

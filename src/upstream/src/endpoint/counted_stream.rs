@@ -1,17 +1,26 @@
-//! A stream that counts towards its service's `maxConnections` while it is open.
+//! Counts a connection while it is open, for its service's `maxConnections` and for drains.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::overload::Slot;
 
+/// A guard that counts one connection, from before it is opened until it is closed.
+#[derive(Debug)]
+pub(crate) struct Counted {
+    pub(super) _slot: Option<Slot>,
+    /// A clone of its endpoint's `sockets`.
+    pub(super) _socket: Rc<()>,
+}
+
 #[derive(Debug)]
 pub(super) struct CountedStream<S> {
     pub(super) stream: S,
-    pub(super) _slot: Option<Slot>,
+    pub(super) _counted: Counted,
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for CountedStream<S> {

@@ -1,4 +1,5 @@
-//! Limits the number of idle HTTP/1.1 connections that a worker keeps.
+//! Limits the number of idle HTTP/1.1 connections that a worker keeps, and finds all connections of its
+//! endpoints for a drain.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -7,12 +8,21 @@ use std::time::Instant;
 use raftgate_base::time;
 
 use super::Endpoint;
+use crate::census::Place;
 
 /// The maximum number of idle connections per endpoint and worker. With more concurrent clients
 /// than this, connections are opened and closed repeatedly.
 const IDLE_PER_ENDPOINT_MAX: usize = 1024;
 /// The maximum number of idle connections per worker.
 const IDLE_PER_WORKER_MAX: usize = 4096;
+
+/// An endpoint, whose HTTP/2 connections and tunnels can outlast it.
+#[derive(Debug)]
+struct Registered {
+    endpoint: Weak<Endpoint>,
+    place: Rc<Place>,
+    sockets: Weak<()>,
+}
 
 /// The idle-connection limit shared by all of a worker's pools.
 #[derive(Debug)]
@@ -21,7 +31,7 @@ pub(crate) struct IdleBudget {
     per_endpoint: usize,
     /// The current number of idle connections in all pools.
     count: Cell<usize>,
-    endpoints: RefCell<Vec<Weak<Endpoint>>>,
+    endpoints: RefCell<Vec<Registered>>,
     /// The time of the last sweep. This coarse clock is precise enough for a one-minute idle
     /// timeout.
     now: Cell<Option<Instant>>,
@@ -45,14 +55,41 @@ impl IdleBudget {
     }
 
     pub(crate) fn register(&self, endpoint: &Rc<Endpoint>) {
-        self.endpoints.borrow_mut().push(Rc::downgrade(endpoint));
+        self.endpoints.borrow_mut().push(Registered {
+            endpoint: Rc::downgrade(endpoint),
+            place: Rc::clone(endpoint.place()),
+            sockets: Rc::downgrade(&endpoint.sockets),
+        });
+    }
+
+    /// Closes the connections that no request uses at the places that `is_drained` selects.
+    pub(crate) fn close_unused(&self, is_drained: impl Fn(&Place) -> bool) {
+        let endpoints = self.endpoints.borrow();
+        let drained = endpoints.iter().filter(|own| is_drained(&own.place));
+        drained
+            .filter_map(|own| own.endpoint.upgrade())
+            .for_each(|endpoint| endpoint.close_unused());
+    }
+
+    /// Returns the place of each endpoint that has connections, with their number.
+    pub(crate) fn connections(&self) -> Vec<(Rc<Place>, u64)> {
+        let with_count = |own: &Registered| {
+            let of_endpoint = usize::from(own.endpoint.strong_count() > 0);
+            let count = own.sockets.strong_count() - of_endpoint;
+            (count > 0).then(|| (Rc::clone(&own.place), count as u64))
+        };
+        self.endpoints
+            .borrow()
+            .iter()
+            .filter_map(with_count)
+            .collect()
     }
 
     pub(crate) fn sweep(&self, now: Instant) {
         self.now.set(Some(now));
         self.endpoints
             .borrow_mut()
-            .retain(|endpoint| endpoint.strong_count() > 0);
+            .retain(|own| own.sockets.strong_count() > 0);
     }
 
     /// Returns the time of the last sweep.
@@ -85,7 +122,7 @@ impl IdleBudget {
         let endpoints = self.endpoints.borrow();
         let oldest = endpoints
             .iter()
-            .filter_map(Weak::upgrade)
+            .filter_map(|own| own.endpoint.upgrade())
             .filter_map(|endpoint| endpoint.oldest().map(|at| (at, endpoint)));
         let found = oldest.min_by_key(|(at, _)| *at);
         found

@@ -8,7 +8,7 @@
 //! | `datagrams` | opens the sockets of UDP flows |
 //! | `counted_stream` | counts a connection as long as it is open |
 //! | `connection` | sends a request over an idle, new or shared connection |
-//! | `idle` | limits the idle HTTP/1.1 connections of a worker |
+//! | `idle` | limits the idle HTTP/1.1 connections of a worker, and lists its endpoints for drains |
 //! | `logins` | keeps a connection that is logged in for its client |
 //! | `pending_connections`, `wait_queue` | which request gets which connection |
 //! | `pool` | keeps and closes an endpoint's idle connections |
@@ -16,7 +16,7 @@
 
 pub(super) mod connect;
 pub(super) mod connection;
-mod counted_stream;
+pub(super) mod counted_stream;
 mod datagrams;
 pub(super) mod idle;
 pub(super) mod logins;
@@ -39,11 +39,12 @@ use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_model::spec::{Protocol, ProxyVersion};
 use raftgate_observe::Counter;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use self::connection::{Channel, Connection};
+use self::counted_stream::Counted;
 use self::idle::IdleBudget;
 use self::pending_connections::{Opening, Spare};
 use self::pool::IdleConnections;
@@ -56,7 +57,7 @@ use super::error::{ExchangeError, SendError, SendFailure};
 use super::http1::Http1;
 use super::http2::{self, Http2Pool};
 use super::monitor::health::{EndpointHealth, Exclusion};
-use super::overload::{ServiceLoad, Slot};
+use super::overload::ServiceLoad;
 use super::tls::{Secured, TlsClient, TlsProblem};
 
 /// The maximum time that a connection stays idle.
@@ -112,6 +113,10 @@ pub struct Endpoint {
     waiting: Rc<WaitQueue<Box<Http1>>>,
     spare: Spare,
     shared: Rc<Http2Pool>,
+    /// A value that has one further reference for each connection.
+    sockets: Rc<()>,
+    /// The signal with which a drain cancels probes.
+    drained: Notify,
     is_retired: Cell<bool>,
     /// The address of the endpoint's name whose UDP port was last found closed.
     closed_address: Cell<Option<std::net::IpAddr>>,
@@ -156,6 +161,8 @@ impl Endpoint {
             waiting: Rc::default(),
             spare: Spare::default(),
             shared: Rc::default(),
+            sockets: Rc::default(),
+            drained: Notify::new(),
             is_retired: Cell::new(false),
             closed_address: Cell::new(None),
             distrusted_since: Cell::new(None),
@@ -336,19 +343,23 @@ impl Endpoint {
 
     fn probe(self: &Rc<Self>, connect_timeout: Duration) {
         let endpoint = Rc::clone(self);
+        let open = async move |endpoint: Rc<Endpoint>| match endpoint.protocol {
+            Protocol::Http1 | Protocol::Https | Protocol::Tcp | Protocol::Udp => {
+                let opened = endpoint
+                    .open_and_record(connect_timeout, |counted| endpoint.open_http1(counted))
+                    .await;
+                opened
+                    .into_iter()
+                    .for_each(|connection| endpoint.keep(connection));
+            }
+            Protocol::H2c | Protocol::H2 => {
+                drop(Rc::clone(&endpoint).open_http2(connect_timeout).await)
+            }
+        };
         spawn_local(async move {
-            match endpoint.protocol {
-                Protocol::Http1 | Protocol::Https | Protocol::Tcp | Protocol::Udp => {
-                    let opened = endpoint
-                        .open_and_record(connect_timeout, |slot| endpoint.open_http1(slot))
-                        .await;
-                    opened
-                        .into_iter()
-                        .for_each(|connection| endpoint.keep(connection));
-                }
-                Protocol::H2c | Protocol::H2 => {
-                    drop(Rc::clone(&endpoint).open_http2(connect_timeout).await)
-                }
+            tokio::select! {
+                () = open(Rc::clone(&endpoint)) => {}
+                () = endpoint.drained.notified() => {}
             }
             endpoint.is_probed.set(false);
         });
@@ -393,7 +404,7 @@ impl Endpoint {
                 // The new connection replaces an idle one. Otherwise the pool would keep growing.
                 self.close_oldest_of(&self.idle);
                 Channel::Http1(
-                    self.open_and_record(connect_timeout, |slot| self.open_http1(slot))
+                    self.open_and_record(connect_timeout, |counted| self.open_http1(counted))
                         .await?,
                 )
             }
@@ -442,7 +453,7 @@ impl Endpoint {
         let (sender, opened) = oneshot::channel();
         let task = spawn_local(async move {
             let opened = endpoint
-                .open_and_record(connect_timeout, |slot| endpoint.open_http1(slot))
+                .open_and_record(connect_timeout, |counted| endpoint.open_http1(counted))
                 .await;
             match endpoint.spare.remove(number) {
                 true => opened
@@ -458,7 +469,7 @@ impl Endpoint {
         self: Rc<Self>,
         connect_timeout: Duration,
     ) -> Result<http2::Begun, SendFailure> {
-        self.open_and_record(connect_timeout, |slot| self.begin_http2(slot))
+        self.open_and_record(connect_timeout, |counted| self.begin_http2(counted))
             .await
     }
 
@@ -467,7 +478,7 @@ impl Endpoint {
     async fn open_and_record<T, F: Future<Output = Result<T, SendFailure>>>(
         &self,
         connect_timeout: Duration,
-        open: impl FnOnce(Option<Slot>) -> F,
+        open: impl FnOnce(Counted) -> F,
     ) -> Result<T, SendFailure> {
         let slot = match &self.load {
             None => None,
@@ -478,8 +489,12 @@ impl Endpoint {
                 })?)
             }
         };
+        let counted = Counted {
+            _slot: slot,
+            _socket: Rc::clone(&self.sockets),
+        };
         let begun = time::now();
-        let opened = timeout(connect_timeout, open(slot))
+        let opened = timeout(connect_timeout, open(counted))
             .await
             .unwrap_or_else(|_| Err(self.not_in_time()));
         let opened = match opened {

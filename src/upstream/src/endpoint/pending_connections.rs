@@ -81,6 +81,11 @@ impl Spare {
         }
     }
 
+    /// Cancels all attempts.
+    pub(crate) fn cancel(&self) {
+        self.openings.take();
+    }
+
     /// Removes a finished attempt. Returns true if it was spare.
     pub(crate) fn remove(&self, number: u64) -> bool {
         self.openings.borrow_mut().remove(&number).is_some()

@@ -23,6 +23,10 @@ pub(super) type IdleConnections = RefCell<VecDeque<(Instant, Box<Http1>)>>;
 /// mistaken for the response to that request.
 const NO_REUSE_PERIOD: Duration = Duration::from_secs(60);
 
+/// The maximum idle time at an endpoint that is marked or has no weight. Its backend may be waiting for its
+/// connections to close, but sticky sessions may also still use them.
+const UNWEIGHTED_IDLE_MAX: Duration = Duration::from_secs(2);
+
 /// The shortest idle time after which a close counts as the backend's timeout.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1800);
 /// The time by which the gateway closes earlier than that. A sweep may notice a close a second late, and
@@ -55,7 +59,12 @@ impl Endpoint {
     }
 
     /// Drops the connections that were idle for too long or were closed by the backend.
-    pub(crate) fn sweep(&self, now: Instant) {
+    pub(crate) fn sweep(&self, now: Instant, has_weight: bool) {
+        let idle_max = if has_weight {
+            IDLE_MAX
+        } else {
+            UNWEIGHTED_IDLE_MAX
+        };
         if self.is_forbidden() {
             // Busy connections must not return to the pool either.
             self.distrusted_since.set(Some(now));
@@ -64,7 +73,7 @@ impl Endpoint {
         let mut idle = self.idle.borrow_mut();
         let before = idle.len();
         let learned = self.idle_limit.get().filter(|(_, end)| now < *end);
-        let limit = learned.map_or(IDLE_MAX, |(limit, _)| limit);
+        let limit = learned.map_or(idle_max, |(limit, _)| limit.min(idle_max));
         let is_usable = |since: Instant, connection: &mut Http1| {
             let is_open = connection.listen() == IdleInput::Nothing;
             if !is_open {
@@ -76,7 +85,7 @@ impl Endpoint {
         idle.retain_mut(|(since, connection)| is_usable(*since, connection));
         self.budget.remove(before - idle.len());
         self.retain_bound(is_usable);
-        self.for_each_pool(|pool| pool.sweep(now, IDLE_MAX));
+        self.for_each_pool(|pool| pool.sweep(now, idle_max));
     }
 
     /// Removes the endpoint from use. Idle connections close now, and busy ones when their requests
@@ -104,6 +113,13 @@ impl Endpoint {
             self.close_oldest();
         }
         self.for_each_pool(|pool| pool.sweep(time::now(), Duration::ZERO));
+    }
+
+    /// Closes the connections that no request uses, including those that are still being opened.
+    pub(super) fn close_unused(&self) {
+        self.close_all_idle();
+        self.spare.cancel();
+        self.drained.notify_waiters();
     }
 
     /// Returns a stream of a connection in `pool`, which opens one if necessary.

@@ -62,10 +62,10 @@ impl Endpoint {
         may_encrypt: bool,
         first: &[u8],
     ) -> Result<Switched, SendFailure> {
-        let open = async |slot| {
+        let open = async |counted| {
             let connection = match may_encrypt {
-                true => self.open_http1(slot).await?,
-                false => Http1::new(Wire::Clear(self.connect().await?), slot),
+                true => self.open_http1(counted).await?,
+                false => Http1::new(Wire::Clear(self.connect().await?), counted),
             };
             let mut stream = connection.into_switched();
             stream

@@ -17,8 +17,8 @@ use super::head::announced_timeout;
 use super::incoming::Incoming;
 use super::outgoing::Outgoing;
 use super::wire::{IdleInput, Wire};
+use crate::endpoint::counted_stream::Counted;
 use crate::endpoint::logins::Binding;
-use crate::overload::Slot;
 
 /// An HTTP/1.1 connection to a backend.
 ///
@@ -47,12 +47,11 @@ pub(crate) struct Http1 {
     write_error: Option<io::ErrorKind>,
     /// The only client that may use the connection, once it may be logged in.
     pub(crate) binding: Option<Binding>,
-    /// The connection's share of `maxConnections`, released on drop.
-    _slot: Option<Slot>,
+    _counted: Counted,
 }
 
 impl Http1 {
-    pub(crate) fn new(wire: Wire, slot: Option<Slot>) -> Box<Http1> {
+    pub(crate) fn new(wire: Wire, counted: Counted) -> Box<Http1> {
         Box::new(Http1 {
             wire,
             outgoing: Outgoing::new(),
@@ -66,7 +65,7 @@ impl Http1 {
             is_switched: false,
             write_error: None,
             binding: None,
-            _slot: slot,
+            _counted: counted,
         })
     }
 

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{FutureExt as _, LocalBoxFuture};
 use h2::client::{Builder, Connection, SendRequest};
 use h2::{Ping, PingPong};
 use raftgate_base::stream::LocalStream;
@@ -50,6 +50,9 @@ const BACKED_UP_MAX: Duration = Duration::from_secs(1);
 /// The minimum interval between pings on a connection without other traffic. gRPC servers close a
 /// connection that is pinged more than once every five minutes.
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(6 * 60);
+/// The time in which a connection that is no longer needed must close. An endpoint that has stopped reading would
+/// otherwise keep it open.
+const CLOSING_TIME: Duration = Duration::from_secs(1);
 /// The placeholder for the stream limit until the endpoint's settings arrive. No real limit has
 /// this value.
 const UNKNOWN: usize = (1 << 31) - 3;
@@ -60,6 +63,8 @@ const UNKNOWN: usize = (1 << 31) - 3;
 pub(crate) struct Begun {
     sender: RefCell<SendRequest<Bytes>>,
     state: Rc<State>,
+    /// A sender whose drop starts the [`CLOSING_TIME`].
+    _needed: oneshot::Sender<()>,
 }
 
 /// The state shared by a connection and its task.
@@ -194,6 +199,7 @@ where
         window_factor: 1,
     };
     let watched = (outbox.clone(), Rc::clone(&state));
+    let (needed, released) = oneshot::channel();
     tokio::task::spawn_local(async move {
         let (outbox, state) = watched;
         // Biased, so that if the connection ended for a known reason, that reason is logged instead
@@ -201,6 +207,7 @@ where
         tokio::select! {
             biased;
             () = driver => {}
+            () = released.then(|_| sleep(CLOSING_TIME)) => {}
             () = silence(pings, &outbox, &state, silence_max) =>
                 tracing::debug!("an endpoint is not responding to keepalive PINGs"),
         }
@@ -209,6 +216,7 @@ where
         Ok(Ok(())) => Ok(Begun {
             sender: RefCell::new(sender),
             state,
+            _needed: needed,
         }),
         Ok(Err(error)) => Err(failed(error)),
         Err(_) => Err(HandshakeError::Ended),
@@ -444,6 +452,30 @@ mod tests {
                 .await
                 .expect("the connection never gets requests again");
             drop(requests);
+        })
+        .await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unused_connection_is_closed_although_the_endpoint_does_not_read() {
+        locally(async {
+            let (ours, theirs) = tokio::io::duplex(1024);
+            spawn_local(serve(theirs, 100 * SILENCE_MAX, true));
+            let begun = begin(ours, SILENCE_MAX).await.unwrap();
+            for number in 0..9 {
+                let request = Request::get("http://a.example/")
+                    .header("x-long", number.to_string().repeat(1000))
+                    .body(())
+                    .unwrap();
+                let stream = begun.sender().unwrap().send_request(request, true).unwrap();
+                sleep(SILENCE).await;
+                drop(stream);
+            }
+            let state = Rc::downgrade(&begun.state);
+            assert!(begun.state.backed_up_since.get().is_some());
+            drop(begun);
+            sleep(2 * CLOSING_TIME).await;
+            assert_eq!(state.strong_count(), 0, "its task has ended");
         })
         .await;
     }

@@ -27,6 +27,7 @@ pub use self::in_flight::InFlight;
 
 use self::in_flight::RecentFailures;
 use self::runtime::{Runtime, is_in, may_be_chosen};
+use super::census::Place;
 use super::endpoint::Endpoint;
 use super::endpoint::idle::IdleBudget;
 use super::monitor::health::Exclusion;
@@ -354,6 +355,18 @@ impl Upstreams {
         self.budget.close_oldest()
     }
 
+    /// Closes the connections that no request uses at the places that `is_drained` selects. HTTP/2 connections
+    /// close a moment later, in their own tasks.
+    pub fn close_unused(&self, is_drained: impl Fn(&Place) -> bool) {
+        self.budget.close_unused(is_drained);
+    }
+
+    /// Returns the numbers of connections, whether they are busy, idle, opening or closing. A place appears once for
+    /// each of its IP addresses and each version of its settings.
+    pub fn connections(&self) -> Vec<(Rc<Place>, u64)> {
+        self.budget.connections()
+    }
+
     /// Forgets services that are not in `snapshot`, and closes connections that were idle for too
     /// long. Called about once per second.
     pub fn sweep(&self, snapshot: &Snapshot, now: Instant) {
@@ -363,8 +376,9 @@ impl Upstreams {
             let present = snapshot
                 .service(&runtime.service.id.name)
                 .filter(|it| it.id == runtime.service.id);
-            // A slow start must begin with the change, even if there is no request then.
-            if let Some(service) = present.filter(|it| it.spec.slow_start().is_some())
+            // A change must begin a slow start and close the connections of former endpoints, even if no request
+            // follows it.
+            if let Some(service) = present.filter(|it| !Arc::ptr_eq(it, &runtime.service))
                 && let Ok(certificate) = snapshot.client_certificate(service)
             {
                 runtime.follow(service, certificate, self);
@@ -382,8 +396,8 @@ impl Upstreams {
         });
         services
             .values()
-            .flat_map(|runtime| &runtime.endpoints)
-            .for_each(|endpoint| endpoint.sweep(now));
+            .flat_map(|runtime| runtime.endpoints.iter().zip(&runtime.weights))
+            .for_each(|(endpoint, weight)| endpoint.sweep(now, *weight > 0));
         self.budget.sweep(now);
     }
 }

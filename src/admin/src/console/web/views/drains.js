@@ -10,13 +10,8 @@ import { banner } from '../parts/states.js';
 
 /** @import { Api } from '../core/api.js' */
 
-/** The marks that were set on this page, whose drains it completes. @type {Set<string>} */
-const draining = new Set();
 /** @type {{ service: string, text: string } | null} */
 let failure = null;
-
-/** @type {(service: string, target: string) => string} */
-const markPath = (service, target) => pathOf(['services', service, 'marks', target]);
 
 /**
  * @param {string} service
@@ -24,11 +19,10 @@ const markPath = (service, target) => pathOf(['services', service, 'marks', targ
  * @param {boolean} isMarked
  */
 async function setMark(service, target, isMarked) {
-  const path = markPath(service, target);
+  const path = pathOf(['services', service, 'marks', target]);
   failure = null;
   try {
-    await call(path, isMarked ? { method: 'PUT', json: {} } : { method: 'DELETE' });
-    draining[isMarked ? 'add' : 'delete'](path);
+    await (isMarked ? call(`${path}?drain=true`, { method: 'PUT', json: {} }) : call(path, { method: 'DELETE' }));
   } catch (error) {
     failure = { service, text: sentence(asApiError(error).message) };
   }
@@ -54,18 +48,21 @@ function openText(all) {
 export const openAt = (views, address) => openText((views.nodes ?? []).flatMap((view) => view.open?.[address] ?? []));
 
 /**
- * Repeats a drain, which ends the endpoint's streams, and describes its state.
- * @param {string} service
- * @param {string} address
+ * Describes the state of the endpoints that a mark covers.
+ * @param {Api['EndpointViews']} views
+ * @param {string} target
  */
-function drainText(service, address) {
-  /** @type {() => Promise<Api['Drain']>} */
-  const load = () => call('drains', { method: 'POST', json: { endpoints: [{ service, address }] } });
-  const { data, error } = query(`drain ${markPath(service, address)}`, load, { polls: true });
-  const others = data?.endpoints[0]?.sharedWith ?? [];
+function drainText({ service, marks }, target) {
+  const path = pathOf(['services', service, 'drains']);
+  /** @type {() => Promise<Api['ServiceDrains']>} */
+  const load = () => call(path);
+  const { data, error, isCurrent } = query(path, load, { polls: true, version: marks.map((mark) => mark.target).join() });
   if (error) return `Do not stop it yet: ${error.message}.`;
-  if (data?.state === 'unknown') return `Do not stop it yet, because node ${listed(data.missing.map((node) => String(node.id)))} has not reported.`;
-  if (data?.state !== 'drained') return 'It is still draining.';
+  if (!data || !isCurrent) return 'Checking…';
+  const own = data.endpoints.filter(({ address }) => target === 'all' || address === target);
+  const others = [...new Set(own.flatMap(({ sharedWith }) => sharedWith))];
+  if (data.missing.length) return `Do not stop it yet, because node ${listed(data.missing.map((node) => String(node.id)))} has not reported.`;
+  if (!own.length || own.some(({ state }) => state !== 'drained')) return 'It is still draining.';
   return others.length ? `It is drained, but service ${listed(others)} lists it too.` : 'It is drained, and you can stop it.';
 }
 
@@ -73,10 +70,11 @@ function drainText(service, address) {
  * @param {Api['EndpointViews']} views
  * @param {Api['Mark']} mark
  */
-function markBanner({ service }, { target, actor, until }) {
+function markBanner(views, { target, owner, actor, until }) {
   if (target === 'deploy') return banner('neutral', `${actor} is deploying this service.`);
   const text = `${actor} has taken ${target === 'all' ? 'all endpoints' : target} out of use until ${clock(until, true)}.`;
-  return banner('neutral', draining.has(markPath(service, target)) ? `${text} ${drainText(service, target)}` : text);
+  // A deploy may resume its endpoint at any moment.
+  return banner('neutral', owner === 'deploy' ? text : `${text} ${drainText(views, target)}`);
 }
 
 /**

@@ -291,7 +291,7 @@ fn an_idle_connection_that_received_input_is_not_reused() {
             // The periodic sweep also detects this.
             while endpoint.idle_count() > 0 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                endpoint.sweep(time::now());
+                endpoint.sweep(time::now(), true);
             }
             assert_eq!(exchange(&endpoint, &Method::GET, None).await, "200 ok");
         });
