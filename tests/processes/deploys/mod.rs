@@ -1,5 +1,6 @@
 //! Tests `deploy`, and the probes, drains and marks that it consists of.
 
+mod drains;
 mod marks;
 mod restarts;
 mod switches;

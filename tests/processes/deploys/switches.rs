@@ -83,7 +83,8 @@ async fn a_version_that_fails_requests_is_undone() {
             &["was undone"],
         )
         .await;
-    assert!(!output.contains("drained"), "{output}");
+    let is_drained = |app: &App| output.contains(&format!("{} is drained", app.address));
+    assert!(is_drained(&new) && !is_drained(&old), "{output}");
     wait_for_responses(&traffic, 10).await;
 }
 

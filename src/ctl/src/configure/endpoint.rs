@@ -3,18 +3,18 @@
 
 use raftgate_api::{
     Endpoint, EndpointHealth, EndpointViews, Mark, Open, Registration, RegistrationResult,
-    RegistrationStatus,
+    RegistrationStatus, ServiceDrains,
 };
 use raftgate_model::drain::DEPLOY;
 use raftgate_model::kinds::columns::joined;
 use reqwest::Method;
 
 use crate::arguments::EndpointCommand;
-use crate::client::Client;
+use crate::client::{CallError, Client};
 use crate::configure::apply::check_live;
 use crate::configure::stored::{find_at, segment};
 use crate::deploy::all_views;
-use crate::deploy::drain::{GRACE, listed, of_service, print_drained, until_drained};
+use crate::deploy::drain::{GRACE, listed, of_service, print_drained, state_line, until_drained};
 use crate::deploy::marks;
 use crate::observe::printable;
 use crate::output::print::{BAD, GOOD, WARN, or_dash, out, styled, table, warning};
@@ -172,6 +172,7 @@ pub(crate) async fn print_endpoints(client: &Client, name: &str) -> anyhow::Resu
     }
     if service.endpoints.is_empty() {
         print_use(&views);
+        print_drains(client, &views).await?;
         return Ok(true);
     }
     out(format!(
@@ -190,6 +191,7 @@ pub(crate) async fn print_endpoints(client: &Client, name: &str) -> anyhow::Resu
         &rows,
     );
     print_use(&views);
+    print_drains(client, &views).await?;
     if service.panic {
         out(styled(
             WARN,
@@ -203,6 +205,21 @@ pub(crate) async fn print_endpoints(client: &Client, name: &str) -> anyhow::Resu
         ));
     }
     Ok(true)
+}
+
+/// Prints whether the marked endpoints are drained. A node of version 0.7.0 and a token for registrations cannot
+/// tell.
+async fn print_drains(client: &Client, views: &EndpointViews) -> anyhow::Result<()> {
+    if views.own.marks.iter().all(|mark| mark.target == DEPLOY) {
+        return Ok(());
+    }
+    let path = format!("/v1/services/{}/drains", segment(&views.own.service));
+    match client.get::<ServiceDrains>(&path).await {
+        Ok(drains) => drains.endpoints.iter().map(state_line).for_each(out),
+        Err(CallError::Refused(problem)) if matches!(problem.status, 403 | 404) => {}
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
 }
 
 /// Returns what all nodes have open at an address.

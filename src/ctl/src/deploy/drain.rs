@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use itertools::Itertools as _;
-use raftgate_api::{Drain, DrainRequest, DrainState, EndpointDrain, EndpointRef, Open};
+use raftgate_api::{Drain, DrainRequest, DrainState, EndpointDrain, EndpointRef, Open, Problem};
 use raftgate_model::Revision;
 use raftgate_model::spec::format_duration;
 use tokio::time::{Instant, sleep};
 
 use super::{MISSING_TIME, POLL_INTERVAL, persist, without};
 use crate::arguments::DrainFlags;
+use crate::changes::impact::TooHarmful;
 use crate::client::{CallError, Client, with_query};
 use crate::observe::printable;
 use crate::output::print::warning;
@@ -25,6 +27,11 @@ const CLOSING_TIME: Duration = Duration::from_secs(5);
 
 /// The least time that an ordinary request gets without `--force`.
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
+
+/// The number of calls that are in flight for one round.
+const CONCURRENCY: usize = 4;
+/// The number of endpoints that a message lists.
+const LISTED_MAX: usize = 10;
 
 /// Returns the request that drains some endpoints of a service.
 pub(crate) fn of_service<'a>(
@@ -41,7 +48,7 @@ pub(crate) fn of_service<'a>(
     }
 }
 
-/// Queries all nodes once.
+/// Queries all nodes once, with as many calls as the number of endpoints needs.
 pub(super) async fn round(
     client: &Client,
     request: &DrainRequest,
@@ -51,12 +58,47 @@ pub(super) async fn round(
         .grace
         .map(|grace| format!("grace={}ms", grace.as_millis()));
     let others = Vec::from_iter(grace.into_iter().chain(without(&flags.without_node)));
-    client
-        .ask(
-            &with_query("/v1/drains", &[(flags.force, "force=true")], &others),
-            request,
-        )
+    let path = with_query("/v1/drains", &[(flags.force, "force=true")], &others);
+    let parts = parts(request);
+    let calls = Vec::from_iter(parts.iter().map(|part| client.ask(&path, part)));
+    match stream::iter(calls)
+        .buffered(CONCURRENCY)
+        .try_collect()
         .await
+    {
+        Ok(parts) => Ok(Drain::joined(parts)),
+        // "Nothing was applied" is about this call, and would seem to be about the write or the mark before it.
+        Err(CallError::Refused(problem)) => Err(CallError::Refused(Problem {
+            outcome: None,
+            ..problem
+        })),
+        Err(error) => Err(error),
+    }
+}
+
+/// Splits a request that names too many endpoints for one call.
+fn parts(request: &DrainRequest) -> Vec<DrainRequest> {
+    let endpoints = Vec::from_iter(request.endpoints.iter().flatten().sorted().dedup().cloned());
+    if endpoints.is_empty() {
+        return vec![request.clone()];
+    }
+    let part = |endpoints: &[EndpointRef]| DrainRequest {
+        revision: None,
+        endpoints: Some(endpoints.to_vec()),
+    };
+    endpoints
+        .chunks(DrainRequest::ENDPOINTS_MAX)
+        .map(part)
+        .collect()
+}
+
+/// Joins the first texts, and counts the others.
+fn abridged(mut texts: impl Iterator<Item = String>, separator: &str) -> String {
+    let first = texts.by_ref().take(LISTED_MAX).join(separator);
+    match texts.count() {
+        0 => first,
+        more => format!("{first} and {more} more endpoints"),
+    }
 }
 
 /// Returns the drained endpoints, each with the most that was open there. Without `--grace`, this waits for
@@ -112,12 +154,12 @@ pub(crate) async fn until_drained(
             }
             DrainState::InUse => bail!(
                 "{} can still get new requests, through a route, a session or a trial; do not stop it",
-                unfinished.map(name).join(", ")
+                abridged(unfinished.map(name), ", ")
             ),
             DrainState::Unknown if complete_at.elapsed() >= MISSING_TIME => bail!(
                 "it is unknown whether {} is drained:{}\n  if you know that such a node sends no requests, go on with \
                  --without-node {}",
-                unfinished.map(name).join(", "),
+                abridged(unfinished.map(name), ", "),
                 missing(&drain).map(|line| format!("\n  {line}")).join(""),
                 drain.missing.iter().map(|node| node.id).join(",")
             ),
@@ -126,14 +168,14 @@ pub(crate) async fn until_drained(
                 "after {}, something is still open:{}\n  run the command again, with a longer --grace or \
                  with --force",
                 format_duration(limit),
-                unfinished.map(details).join("")
+                abridged(unfinished.map(details), "")
             ),
             DrainState::Draining => {
                 complete_at = Instant::now();
                 let open = |endpoint: &EndpointDrain| {
                     format!("{} has {} open", endpoint.address, listed(endpoint.open))
                 };
-                progress.show(&unfinished.map(open).join("; "));
+                progress.show(&abridged(unfinished.map(open), "; "));
             }
         }
         // The endpoints of a revision are expensive to find.
@@ -228,6 +270,72 @@ pub(super) async fn of_revision(
     Ok(drained)
 }
 
+/// Drains a harmful version if `error` says that its `revision` was undone. Adds its endpoints to `drained`, and
+/// returns the error with which the command ends.
+pub(super) async fn after_undo(
+    client: &Client,
+    revision: Option<Revision>,
+    error: anyhow::Error,
+    flags: &DrainFlags,
+    drained: &mut Vec<EndpointDrain>,
+) -> anyhow::Error {
+    let undo = client.written_revision();
+    if !error.is::<TooHarmful>() || undo == revision {
+        return error;
+    }
+    let request = DrainRequest {
+        revision: undo,
+        endpoints: None,
+    };
+    after_harm(client, request, error, flags, drained).await
+}
+
+/// Works like [`after_undo`] for the endpoints of a trial, if `error` says that the trial was aborted.
+pub(super) async fn after_abort(
+    client: &Client,
+    request: DrainRequest,
+    error: anyhow::Error,
+    flags: &DrainFlags,
+    drained: &mut Vec<EndpointDrain>,
+) -> anyhow::Error {
+    if !error.is::<TooHarmful>() {
+        return error;
+    }
+    let mut progress = Progress::default();
+    let started = Instant::now();
+    let is_in_use = |drain: Drain| drain.state == DrainState::InUse;
+    while started.elapsed() < GRACE && round(client, &request, flags).await.is_ok_and(is_in_use) {
+        progress.show("the nodes keep a trial's endpoints for some seconds after its end");
+        sleep(POLL_INTERVAL).await;
+    }
+    drop(progress);
+    after_harm(client, request, error, flags, drained).await
+}
+
+async fn after_harm(
+    client: &Client,
+    request: DrainRequest,
+    harm: anyhow::Error,
+    flags: &DrainFlags,
+    drained: &mut Vec<EndpointDrain>,
+) -> anyhow::Error {
+    note("the new version is out of use again, so it is drained");
+    match until_drained(client, request, flags, GRACE).await {
+        Ok(endpoints) => {
+            print_drained(&endpoints);
+            drained.extend(endpoints);
+            harm
+        }
+        Err(error) => {
+            let error = crate::chain(&error);
+            TooHarmful(format!(
+                "{harm}\n  do not stop the new version, because it is not drained: {error}"
+            ))
+            .into()
+        }
+    }
+}
+
 /// Completes the drain of the earlier revision that an unchanged write repeats, if the history still has it.
 pub(super) async fn again(
     client: &Client,
@@ -262,6 +370,21 @@ pub(super) fn check_served(endpoints: &[EndpointDrain], revision: Revision) -> a
         );
     }
     Ok(())
+}
+
+/// Describes the state of a drain that another client may have started.
+pub(crate) fn state_line(endpoint: &EndpointDrain) -> String {
+    let state = match endpoint.state {
+        DrainState::Drained if endpoint.shared_with.is_empty() => "is drained".to_owned(),
+        DrainState::Drained => {
+            let others = endpoint.shared_with.join(" and service ");
+            format!("is drained, but also listed by service {others}")
+        }
+        DrainState::Draining => format!("is not drained, and has {} open", listed(endpoint.open)),
+        DrainState::Unknown => "may not be drained, because not all nodes have reported".to_owned(),
+        DrainState::InUse => "can get new requests".to_owned(),
+    };
+    printable(&format!("{} {state}", endpoint.address))
 }
 
 /// Prints each drained endpoint, and whether it can be stopped.

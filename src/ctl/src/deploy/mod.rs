@@ -8,7 +8,8 @@
 //! | `drain` | waits until endpoints are drained |
 //! | `marks` | `endpoint drain` and `endpoint resume` |
 //!
-//! The cluster knows nothing of a deploy except its marks, which end by themselves if the command is killed.
+//! The cluster knows nothing of a deploy except its marks and drains, which end by themselves if the command is
+//! killed.
 
 pub(crate) mod drain;
 mod lease;
@@ -77,7 +78,13 @@ pub(crate) async fn after_write(
     if let Some(revision) = revision.filter(|_| waits.wait) {
         await_live(client, revision).await?;
     }
-    verify::after_write(client, verification, &waits.closing.without_node).await?;
+    match verify::after_write(client, verification, &waits.closing.without_node).await {
+        Err(error) if waits.drain => {
+            let flags = &waits.closing;
+            return Err(drain::after_undo(client, revision, error, flags, &mut Vec::new()).await);
+        }
+        verified => verified?,
+    }
     match (revision, client.repeated_revision()) {
         _ if !waits.drain => {}
         (Some(revision), _) => {

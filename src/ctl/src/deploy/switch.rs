@@ -1,15 +1,18 @@
 //! Runs `deploy --to`: replaces a service's endpoints in one revision.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, ensure};
 use itertools::Itertools as _;
 use raftgate_api::RevisionVerdict;
 use raftgate_api::{Resource, Transaction};
+use raftgate_model::Revision;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::drain::again;
 use super::drain::check_served;
 use super::drain::{GRACE, of_service, print_drained, until_drained};
+use super::drain::{after_abort, after_undo, again};
 use super::{Report, await_live, persist, view};
 use super::{all_views, probe};
 use crate::arguments::{DeployArguments, Verification};
@@ -60,10 +63,14 @@ pub(super) async fn run(
     match written.trial.take() {
         Some(trial) => {
             report.trial = Some(trial.id.to_string());
-            arguments
+            let ended = arguments
                 .trial
-                .follow(client, Checked::default(), written, trial)
-                .await?
+                .follow(client, Checked::default(), written, trial);
+            if let Err(error) = ended.await {
+                let new = of_service(service, &report.ready);
+                let drained = &mut report.drained;
+                return Err(after_abort(client, new, error, &arguments.closing, drained).await);
+            }
         }
         None => print_findings(&written),
     }
@@ -76,27 +83,16 @@ pub(super) async fn run(
     if arguments.closing.without_node.is_empty() {
         await_live(client, revision).await?;
     }
-    let flags = Verification {
-        undo_on_harm: true,
-        ..flags.clone()
-    };
-    let verdict =
-        verify::run_without(client, revision, &flags, &arguments.closing.without_node).await?;
-    if let Some(reason) = sudden_failure(client, arguments, gate, &verdict, &report.ready).await? {
-        note(format!("{} {reason}", styled(BAD, "harm:")));
-        bail!(verify::end_harm(client, &verdict, &flags).await);
+    if let Err(error) = judge(client, arguments, gate, flags, revision, &report.ready).await {
+        let drained = &mut report.drained;
+        return Err(after_undo(client, Some(revision), error, &arguments.closing, drained).await);
     }
     let drained = async {
         // The node has brought the new addresses into their stored form.
         let current = persist(|| find(client, "services", service))
             .await?
             .unwrap_or_default();
-        let current = addresses(&current.spec);
-        let former = Vec::from_iter(
-            addresses(&stored.spec)
-                .into_iter()
-                .filter(|old| !current.contains(old)),
-        );
+        let former = &addresses(&stored.spec) - &addresses(&current.spec);
         until_drained(
             client,
             of_service(service, &former),
@@ -110,6 +106,28 @@ pub(super) async fn run(
         .with_context(|| format!("revision {revision} is live, but not drained"))?;
     check_served(&report.drained, revision)?;
     print_drained(&report.drained);
+    Ok(())
+}
+
+/// Watches the requests of the switch to the `new` endpoints, and undoes it if they are harmed.
+async fn judge(
+    client: &Client,
+    arguments: &DeployArguments,
+    gate: &ReadyGate,
+    flags: &Verification,
+    revision: Revision,
+    new: &[String],
+) -> anyhow::Result<()> {
+    let flags = Verification {
+        undo_on_harm: true,
+        ..flags.clone()
+    };
+    let verdict =
+        verify::run_without(client, revision, &flags, &arguments.closing.without_node).await?;
+    if let Some(reason) = sudden_failure(client, arguments, gate, &verdict, new).await? {
+        note(format!("{} {reason}", styled(BAD, "harm:")));
+        bail!(verify::end_harm(client, &verdict, &flags).await);
+    }
     Ok(())
 }
 
@@ -145,7 +163,7 @@ async fn sudden_failure(
         .map(|obstacle| printable(obstacle)))
 }
 
-fn addresses(spec: &Value) -> Vec<String> {
+fn addresses(spec: &Value) -> BTreeSet<String> {
     let endpoints = spec["endpoints"].as_array().into_iter().flatten();
     endpoints
         .filter_map(|endpoint| Some(endpoint["address"].as_str()?.to_owned()))
