@@ -11,7 +11,8 @@
 //! | `drain` | waits until endpoints are drained |
 //! | `marks` | `endpoint drain` and `endpoint resume` |
 //!
-//! The cluster knows nothing of a deploy except its marks, which end by themselves if the command is killed.
+//! The cluster knows nothing of a deploy except its marks and drains, which end by themselves if the command is
+//! killed.
 
 pub(crate) mod drain;
 mod judge;
@@ -90,7 +91,13 @@ pub(crate) async fn after_write(
             &format!("revision {revision}"),
         )?;
     }
-    verify::after_write(client, verification, &waits.closing.without_node).await?;
+    match verify::after_write(client, verification, &waits.closing.without_node).await {
+        Err(error) if waits.drain => {
+            let flags = &waits.closing;
+            return Err(drain::after_undo(client, revision, error, flags, &mut Vec::new()).await);
+        }
+        verified => verified?,
+    }
     match (revision, client.repeated_revision()) {
         _ if !waits.drain => {}
         (Some(revision), _) => {
