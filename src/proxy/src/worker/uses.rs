@@ -527,6 +527,7 @@ impl Census for Workers {
             // A report for each worker could exceed the size of a message between members.
             Some(UseReport {
                 waiting: sum.waiting,
+                waits: sum.waits,
                 endpoints: sum.sums().into_iter().collect(),
             })
         })
