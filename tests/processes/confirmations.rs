@@ -38,7 +38,7 @@ async fn a_node_that_starts_alone_refuses_a_key_whose_revocation_it_has_confirme
     };
     assert_eq!(status(&cluster, 2).await.unwrap(), 200);
     let revoke = "/v1/consumers/ada?revoke=true&wait=live";
-    cluster.put(0, revoke, &json!({})).await;
+    let revision = cluster.put(0, revoke, &json!({"apiKeys": []})).await;
     cluster
         .nodes
         .iter()
@@ -47,7 +47,13 @@ async fn a_node_that_starts_alone_refuses_a_key_whose_revocation_it_has_confirme
     for index in 0..3 {
         cluster.nodes[index].start();
         let first = eventually("the node serves", || status(&cluster, index)).await;
-        assert_eq!(first, 401, "node {}", index + 1);
+        let (served, _) = cluster.table(index).await.unwrap();
+        assert_eq!(
+            (first.as_u16(), served),
+            (401, revision),
+            "node {}",
+            index + 1
+        );
         cluster.nodes[index].kill();
     }
 }
@@ -74,7 +80,7 @@ async fn every_command_that_waits_fails_for_a_paused_node_unless_it_is_skipped()
         );
         for command in [
             format!("apply -f {} --wait", file.display()),
-            format!("route set u{round} --host u{round}.test --to t{round} --wait"),
+            format!("route set u{round} --host u{round}.test --to t{round} --yes --wait"),
             format!("delete route u{round} --yes --wait"),
             format!("endpoint set t{round} a --address 127.0.0.1:1 --wait"),
             format!("endpoint delete t{round} a --wait"),

@@ -105,7 +105,10 @@ async fn a_backup_without_a_quorum_is_written_but_does_not_count() {
     machines.add_secret(0, "a").await;
     machines.0.nodes[1].stop();
     let _ = fs::remove_dir_all(&dir);
-    machines.add_secret(0, "b").await;
+    machines
+        .on(0, "route set b --to 127.0.0.1:1")
+        .await
+        .unwrap();
     machines.0.nodes[0].stop();
     let last_backup = |text: &str| {
         let status: Value = serde_json::from_str(text).unwrap();
