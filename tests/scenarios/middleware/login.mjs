@@ -90,7 +90,7 @@ await ada.goto(`${site}/wiki`);
 assert.match(await text(ada), /ada@example.com/);
 
 for (const id of [3, 4]) nodes.get(id).kill('SIGSTOP');
-fails('logout staff --subject eve --wait', /node 3: no response.*\n.*node \d+: no response/);
+fails('logout staff --subject eve --wait', /node 3: .*, no response.*\n.*node \d+: .*, no response/);
 for (const id of [3, 4]) nodes.get(id).kill('SIGCONT');
 fails('logout wiki --all', /no Policy "wiki"/);
 succeeds('backup backup.bin');
