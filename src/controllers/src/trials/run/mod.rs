@@ -140,6 +140,9 @@ impl Run {
         // A member that has missed this round may have crashed.
         let is_current = |part: &Part| part.heard_at == now && part.counted_until.is_some();
         (is_over && self.parts.values().all(is_current)).then(|| {
+            if let Some(verdict) = self.doubt(&tally, may_name) {
+                return Decision::Abort(verdict);
+            }
             let rests = tally.without_each_client().map(|rest| {
                 rest.groups
                     .each_ref()
@@ -151,6 +154,20 @@ impl Run {
                     .unwrap_or(groups),
             )
         })
+    }
+
+    /// Returns a verdict if the trial is worse only for several cookies of one address. They may be one hostile
+    /// client's, so they end no trial early. They may also be all users behind a balancer, so they prevent a promotion.
+    fn doubt(&self, tally: &Tally, may_name: impl Fn(&str) -> bool) -> Option<Verdict> {
+        let by_cookie = Tally {
+            addresses: BTreeMap::new(),
+            ..tally.clone()
+        };
+        let finding = TrialRule(&self.settings).failure(&by_cookie, true)?;
+        let mut verdict = self.worse(finding, may_name);
+        verdict.reason += "; only one client address has seen that, so if it is a load balancer, add it to \
+                   `trusted_proxies`, and otherwise check its requests";
+        Some(verdict)
     }
 
     /// Updates the members' parts, and adds members. Returns the first failure.

@@ -1,6 +1,6 @@
 //! Tests the leader's decisions with scripted members.
 
-use raftgate_model::trial::Group;
+use raftgate_model::trial::{Group, Outcome, Seat};
 
 use super::*;
 
@@ -284,5 +284,43 @@ fn the_leader_goes_first_only_if_the_followers_stay_silent() {
         script.play(silent_rounds, |node, report| (node == 1).then_some(report));
         script.play_well(2);
         assert_eq!(script.shares(), shares);
+    }
+}
+
+#[test]
+fn failures_of_several_cookies_at_one_address_abort_nothing_early_but_prevent_the_promotion() {
+    for (cookies, expected) in [
+        (1, "promote passed"),
+        (5, "only one client address has seen that"),
+    ] {
+        let mut script = Script::new(true);
+        for number in 0..100 {
+            // The users share an address, and a monitor without cookies has another.
+            for (group, address, status) in [
+                (Group::Trial, 1, 500),
+                (Group::Control, 1, 200),
+                (Group::Trial, 2, 200),
+                (Group::Control, 2, 200),
+            ] {
+                let client = (address == 1).then_some(number % cookies + 8 * group as u32);
+                let seat = Seat {
+                    group,
+                    route: "shop".into(),
+                    cohort: format!("GET /{address}"),
+                    client,
+                    address,
+                    is_pinned: client.is_some(),
+                };
+                let outcome = Outcome {
+                    response: Response::of(status, false),
+                    ..Outcome::default()
+                };
+                script.tally.note_outcome(&seat, None, outcome);
+            }
+        }
+        assert_eq!(script.play_well(150), None);
+        let summary = summary(script.play_well(100));
+        assert!(summary.contains(expected), "{summary}");
+        assert_eq!(summary.starts_with("abort"), cookies > 1, "{summary}");
     }
 }
