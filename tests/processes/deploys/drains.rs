@@ -267,3 +267,21 @@ async fn all_endpoints_of_the_largest_service_are_drained() {
     )
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_a_service_drains_it_although_its_route_is_already_gone() {
+    let cluster = Cluster::start_single("").await;
+    let backend = cluster.events().await;
+    let stream = cluster.open_stream(0).await;
+    cluster.says("delete route shop --yes --wait", 0, &[]).await;
+    let drained = format!("{} is drained", backend.address);
+    cluster
+        .says(
+            "delete service shop --yes --drain --grace 1s",
+            0,
+            &[&drained],
+        )
+        .await;
+    // The request's own time limit would also end the stream.
+    assert!(!stream.bytes().await.is_err_and(|error| error.is_timeout()));
+}

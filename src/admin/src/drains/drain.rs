@@ -184,12 +184,29 @@ impl Subject {
                     "the history does not have the changes of revision {revision}; name the endpoints instead"
                 ))
             })?;
-            let unused = &before.endpoints_in_use() - &after.endpoints_in_use();
+            // Requests may still be open at a service whose last route an earlier revision has deleted.
+let changes = state.history_at(revision).into_iter().flat_map(|entry| &entry.changes);
+let services = changes.filter(|change| change.key.kind == Kind::Service);
+let removed = services.flat_map(|change| &listed(&before, &change.key.name) - &listed(&after, &change.key.name));
+let mut former = before.endpoints_in_use();
+former.extend(removed);
+let unused = &former - &after.endpoints_in_use();
             let own = unused.into_iter().filter(|(service, _)| check_own(&client, service.as_str()).is_ok());
             Ok(own.map(|(service, address)| place(service, address)).collect())
         })
         .await
     }
+}
+
+/// Returns the endpoints that a service lists, whether or not a route leads to them.
+fn listed<'t>(table: &'t Snapshot, name: &'t Name) -> BTreeSet<(&'t Name, &'t str)> {
+    let endpoints = table
+        .service(name)
+        .into_iter()
+        .flat_map(|service| service.endpoints());
+    endpoints
+        .map(|endpoint| (name, endpoint.address.as_str()))
+        .collect()
 }
 
 fn check_own(client: &Principal, service: &str) -> Result<(), Problem> {
