@@ -39,8 +39,20 @@ pub struct ServiceEndpoints {
     pub waiting: u64,
     /// The results of those waits, or null if the node cannot count them.
     pub waits: Option<EndpointWaits>,
+    /// The samples of each address. They are empty with `shapes = false`.
+    pub sampled: BTreeMap<String, EndpointSamples>,
     /// The marks that have not ended.
     pub marks: Vec<Mark>,
+}
+
+/// An endpoint's responses to sampled requests whose method, host and path have usually succeeded in the last hour.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct EndpointSamples {
+    /// The number of those responses. It starts again after an hour without one.
+    pub responses: u64,
+    /// The number of those that are redirects or errors.
+    pub unusual: u64,
 }
 
 /// The waits of one node's requests for an endpoint of a service.
@@ -91,8 +103,7 @@ pub struct Endpoint {
     pub requests: u64,
     /// The number of those requests that got a 5xx response or none, unless the client caused that.
     pub failures: u64,
-    /// The number of those requests that got a 4xx response, unless the client caused that.
-    pub refusals: u64,
+
     /// The requests of the last 20 to 40 seconds, or null if the node is too old to report them.
     pub recent: Option<EndpointTraffic>,
 }

@@ -1,13 +1,13 @@
 //! Feeds the [statistics](raftgate_checks::judge) with this node's requests, and collects the counts of
 //! all members. The result is only reported, so the cluster never undoes a revision by itself.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
 use parking_lot::{Mutex, MutexGuard};
-use raftgate_api::MissingNode;
+use raftgate_api::{EndpointSamples, MissingNode};
 use raftgate_base::clock;
 use raftgate_checks::judge::evidence::Cases;
 use raftgate_checks::judge::harm::Harm;
@@ -85,6 +85,13 @@ impl Judge {
     pub fn suspects(&self) -> Vec<Revision> {
         self.watch()
             .map_or_else(Vec::new, |watch| watch.suspects(0.0, Instant::now()))
+    }
+
+    /// Returns this node's samples of a service's endpoints, by address.
+    pub fn samples_of(&self, service: &str) -> BTreeMap<String, EndpointSamples> {
+        self.watch()
+            .map(|watch| watch.samples_of(service))
+            .unwrap_or_default()
     }
 
     /// Returns this node's report for [`Rivals`].

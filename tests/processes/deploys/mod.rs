@@ -48,6 +48,9 @@ impl App {
             if uri == "/held" {
                 shared.permits.acquire().await.unwrap().forget();
             }
+            if uri == "/missing" {
+                return (StatusCode::NOT_FOUND, "ok");
+            }
             let status = if uri == "/" {
                 &shared.root_status
             } else {

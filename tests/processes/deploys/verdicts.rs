@@ -33,7 +33,11 @@ async fn an_endpoint_that_fails_or_refuses_requests_is_taken_out_before_the_next
     cluster.shop(&[first, second], json!({})).await;
     // The node that runs the deploy sees none of these requests.
     let traffic = traffic_at(&cluster, 2).await;
-    for (status, harm) in [(500, "has failed"), (404, "has refused")] {
+    for (status, harm) in [
+        (500, "has failed"),
+        (404, "has refused"),
+        (302, "or redirected"),
+    ] {
         let parts = [harm, "it is drained, and stays out of use", "0 of 2"];
         deploy_harm(&cluster, first, status, "--verify=25s", &parts).await;
         let count = first.requests();
@@ -75,13 +79,18 @@ async fn the_only_endpoint_stays_in_use_but_fails_each_deploy() {
     let app = App::start().await;
     cluster.shop(&[&app], json!({})).await;
     let _traffic = traffic_at(&cluster, 0).await;
-    for _ in 0..2 {
+    for (status, harm) in [
+        (404, "has refused"),
+        (404, "has refused"),
+        (500, "has failed"),
+        (500, "has failed"),
+    ] {
         deploy_harm(
             &cluster,
             &app,
-            500,
+            status,
             "--verify=25s",
-            &["has failed", "it stays in use"],
+            &[harm, "it stays in use"],
         )
         .await;
         cluster.await_view(0, "marks", json!([])).await;
@@ -106,4 +115,27 @@ async fn an_endpoint_that_responds_only_to_its_probe_has_done_harm() {
     let parts = ["has responded to none of 3 requests"];
     let (_, requests) = tokio::join!(cluster.says(&deploy, 4, &parts), restart);
     requests.iter().for_each(JoinHandle::abort);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_that_have_never_succeeded_do_not_stop_a_deploy() {
+    let cluster = Cluster::start_single("").await;
+    let app = App::start().await;
+    cluster.shop(&[&app], json!({})).await;
+    let [traffic] = traffic_at(&cluster, 0).await;
+    traffic.finish().await;
+    let (deploy, done) = paused_deploy(&cluster, "--verify=3s");
+    let restart = async {
+        await_begin(&done(&app)).await;
+        let requests = Vec::from_iter((0..30).map(|_| cluster.send(0, "/missing")));
+        cluster.await_view(0, "waiting", json!(30)).await;
+        std::fs::write(done(&app), "").unwrap();
+        for request in requests {
+            assert_eq!(request.await.unwrap(), 404);
+        }
+    };
+    tokio::join!(
+        cluster.says(&deploy, 0, &["0 of 30", "is deployed"]),
+        restart
+    );
 }

@@ -97,7 +97,7 @@ pub(crate) async fn view(
             health.status = instance.as_str().to_owned();
         }
         let priority = priorities.get(address).copied().unwrap_or_default();
-        let (requests, failures, refusals) = shared.admin.endpoints.attempts(found, &status.id);
+        let (requests, failures) = shared.admin.endpoints.attempts(found, &status.id);
         let recent = shared.admin.endpoints.recent_requests(found, &status.id);
         let recent = api::EndpointTraffic {
             rate: recent.requests as f64 * 1000.0 / recent.millis.max(1000) as f64,
@@ -111,7 +111,6 @@ pub(crate) async fn view(
             recent: Some(recent),
             requests,
             failures,
-            refusals,
             health,
             ids,
             marked: Mark::covering(table.status(), &service, address, now()).is_some(),
@@ -123,6 +122,7 @@ pub(crate) async fn view(
     let endpoints = statuses.iter().map(with_source).collect();
     let by_address = |(place, usage): (Place, _)| (place.address, drain::open(&usage));
     let body = api::ServiceEndpoints {
+        sampled: shared.judge.samples_of(&service),
         waiting: report.as_ref().map_or(0, |report| report.waiting),
         waits: report.as_ref().map(|report| api::EndpointWaits {
             failed: report.waits.failed,

@@ -14,6 +14,7 @@
 //! | `harm` | compares the counts, and names the revision |
 //! | `norm` | finds the symptoms of an outcome, by comparing it with a control group |
 //! | `trials` | decides whether a trial is worse than its own control group |
+//! | `endpoints` | counts the outcomes at each endpoint, by which a restart is judged |
 //! | `chance` | the statistical test |
 //! | `outcomes` | lists all affected requests, whatever their cause |
 //! | `dismissals` | the effects that a person has accepted |
@@ -21,6 +22,7 @@
 mod chance;
 mod changes;
 pub mod dismissals;
+mod endpoints;
 pub mod evidence;
 mod handling;
 pub mod harm;

@@ -12,6 +12,7 @@ use raftgate_model::trial::{Outcome, Outcomes, Response, Sender};
 use raftgate_table::samples::{Observation, Way};
 
 use super::changes::{Changes, USES_MAX};
+use super::endpoints::Success;
 use super::evidence::{Counts, PERIOD_ENDS};
 use super::handling::{Difference, Handler, Handlers};
 use super::harm::SAMPLES_MIN;
@@ -51,11 +52,11 @@ pub(super) struct Seen {
     pub(super) at: Instant,
     pub(super) revision: Revision,
     pub(super) weight: u32,
-    outcome: Outcome,
+    pub(super) outcome: Outcome,
     /// Whether an endpoint that has not just come has responded.
     is_of_old_endpoint: bool,
     /// The hashes of the names of the route and the service.
-    target: [u16; 2],
+    pub(super) target: [u16; 2],
     /// The track's `era` for the configuration that handled the request.
     era: u8,
 }
@@ -132,6 +133,7 @@ impl Case {
 pub(super) struct Track {
     pub(super) seen: VecDeque<Seen>,
     pub(super) cases: Vec<Case>,
+    pub(super) success: Option<Success>,
     /// The port of the `Listener` resource, and the first revision with a request to it.
     port: Option<(u16, Revision)>,
     /// The IDs of the resources that the requests in `seen` depend on, each with its last use.
@@ -582,7 +584,7 @@ impl Track {
     }
 }
 
-fn target_of(way: &Way) -> [u16; 2] {
+pub(super) fn target_of(way: &Way) -> [u16; 2] {
     [&way.route, &way.service]
         .map(|name| BuildHasherDefault::<DefaultHasher>::new().hash_one(name) as u16)
 }

@@ -5,17 +5,19 @@
 
 use std::cell::LazyCell;
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::impact::route_of;
 use itertools::Itertools as _;
+use raftgate_api::EndpointSamples;
 use raftgate_model::{Revision, State};
 use raftgate_table::Snapshot;
 use raftgate_table::samples::{Cohort, Observation};
 
 use super::changes::Changes;
+use super::endpoints::Endpoints;
 use super::evidence::{Cases, Coverage, Evidence};
 use super::track::{LATEST, RECENT, Track};
 
@@ -35,6 +37,7 @@ pub struct Watch {
     revision: Option<Revision>,
     changes: Changes,
     tracks: HashMap<Cohort, Track>,
+    endpoints: Endpoints,
 }
 
 impl Watch {
@@ -89,6 +92,9 @@ impl Watch {
             .changes
             .with_references(state, std::mem::take(&mut observation.uses));
         let own = &observation.cohort;
+        if let (Some(track), None) = (self.tracks.get_mut(own), observation.replaces) {
+            self.endpoints.note(track, &observation);
+        }
         let others = own.others();
         let mut amends = |cohort| {
             self.tracks
@@ -124,6 +130,7 @@ impl Watch {
     }
 
     fn expire(&mut self, now: Instant) {
+        self.endpoints.expire(now);
         let is_old = |time: Instant| time + LIFETIME < now;
         let cases = self.tracks.values().flat_map(|track| &track.cases);
         let followed = cases.flat_map(|case| [case.revision, case.through]);
@@ -159,6 +166,11 @@ impl Watch {
             }
         }
         self.tracks.extend(all);
+    }
+
+    /// Returns the samples of a service's endpoints, by address.
+    pub fn samples_of(&self, service: &str) -> BTreeMap<String, EndpointSamples> {
+        self.endpoints.of(service)
     }
 
     /// Returns an estimate of the cohorts' memory.

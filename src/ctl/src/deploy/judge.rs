@@ -7,7 +7,7 @@
 use std::iter::Sum;
 use std::time::Duration;
 
-use raftgate_api::Endpoint;
+use raftgate_api::{Endpoint, ServiceEndpoints};
 use raftgate_model::drain::ALL;
 use raftgate_model::spec::format_duration;
 use raftgate_model::trial::Share;
@@ -30,16 +30,20 @@ const REQUESTS_MIN: f64 = 20.0;
 const BAD_MIN: f64 = 3.0;
 const DEVIATIONS: f64 = 4.0;
 const FINAL_DEVIATIONS: f64 = 3.0;
-/// The shares by which an endpoint may exceed the control group. One client can cause many refusals at one endpoint.
+/// The shares by which an endpoint may exceed the control group. Clients cause some redirects and refusals.
 const FAILURE_TOLERANCE: f64 = 0.02;
-const REFUSAL_TOLERANCE: f64 = 0.2;
+const UNUSUAL_TOLERANCE: f64 = 0.2;
+/// The share of failures that is harm whatever came before, if no other endpoint gets requests.
+const LONE_FAILURES_MAX: f64 = 0.2;
 
 /// The requests of a group of endpoints on all nodes.
 #[derive(Debug, Clone, Copy, Default)]
 struct Counts {
     requests: f64,
     failures: f64,
-    refusals: f64,
+    /// The sampled responses to requests that usually succeed, and the redirects and errors among them.
+    sampled: f64,
+    unusual: f64,
 }
 
 impl Sum for Counts {
@@ -47,7 +51,8 @@ impl Sum for Counts {
         all.fold(Counts::default(), |sum, counts| Counts {
             requests: sum.requests + counts.requests,
             failures: sum.failures + counts.failures,
-            refusals: sum.refusals + counts.refusals,
+            sampled: sum.sampled + counts.sampled,
+            unusual: sum.unusual + counts.unusual,
         })
     }
 }
@@ -63,8 +68,29 @@ impl Counts {
         Counts {
             requests,
             failures: increase(|endpoint| endpoint.failures).min(requests),
-            refusals: increase(|endpoint| endpoint.refusals).min(requests),
+            ..Counts::default()
         }
+    }
+
+    /// Returns the increase of the samples of `addresses` from one view of a node to another.
+    fn samples(
+        old: Option<&ServiceEndpoints>,
+        new: &ServiceEndpoints,
+        addresses: &[String],
+    ) -> Counts {
+        let increases = addresses.iter().filter_map(|address| {
+            let new = new.sampled.get(address)?;
+            let old = old.and_then(|old| old.sampled.get(address)).copied();
+            let old = old
+                .filter(|old| old.responses <= new.responses)
+                .unwrap_or_default();
+            Some(Counts {
+                sampled: (new.responses - old.responses) as f64,
+                unusual: new.unusual.saturating_sub(old.unusual) as f64,
+                ..Counts::default()
+            })
+        });
+        increases.sum()
     }
 
     /// Returns the requests to `addresses` between two readings.
@@ -81,18 +107,24 @@ impl Counts {
                 Counts::increase(old.endpoints.iter().find(is_same), new)
             })
         });
-        of_nodes.sum()
+        let samples = end
+            .since(start)
+            .map(|[old, new]| Counts::samples(Some(old), new, addresses));
+        of_nodes.chain(samples).sum()
     }
 
-    /// Returns the refusals together with the failures, so that a repair that turns 500 into 404 passes.
-    fn errors(self) -> f64 {
-        self.requests.min(self.failures + self.refusals)
-    }
-
-    fn share(self, part: fn(Counts) -> f64) -> Share {
+    fn failure_share(self) -> Share {
         Share {
-            part: part(self),
+            part: self.failures,
             all: self.requests,
+        }
+    }
+
+    /// Returns the share of redirects and errors. It includes failures, so that a repair that turns 500 into 404 passes.
+    fn unusual_share(self) -> Share {
+        Share {
+            part: self.unusual,
+            all: self.sampled,
         }
     }
 }
@@ -115,29 +147,36 @@ impl Groups {
         } else {
             ([self.others, self.earlier].into_iter().sum(), "before")
         };
-        let worse = |verb: &str, part: fn(Counts) -> f64, tolerance: f64| {
-            let [own, others, control] =
-                [self.own, self.others, control].map(|group| group.share(part));
+        let judge = |share: fn(Counts) -> Share, tolerance: f64, lone_max: f64| {
+            let [own, others, control] = [self.own, self.others, control].map(share);
             let is_worse = own.part >= BAD_MIN
                 && own.value() > others.value().max(control.value()) + tolerance
                 && own.deviations_above(control) > deviations;
-            is_worse.then(|| {
-                let usual = 100.0 * control.value();
+            // Without a former version next to it, only a fixed limit catches the second deploy of a broken version.
+            let limit = if self.others.requests == 0.0 {
+                lone_max
+            } else if self.are_others_former {
+                1.0
+            } else {
+                0.5
+            };
+            let is_broken = own.part >= deviations * BAD_MIN && own.value() > limit;
+            let comparison =
+                is_worse.then(|| format!(", against {:.0}% {name}", 100.0 * control.value()));
+            (is_worse || is_broken).then(|| (own, comparison.unwrap_or_default()))
+        };
+        let failed = judge(Counts::failure_share, FAILURE_TOLERANCE, LONE_FAILURES_MAX).map(
+            |(own, comparison)| {
                 format!(
-                    "has {verb} {} of {} requests, against {usual:.0}% {name}",
+                    "has failed {} of {} requests{comparison}",
                     own.part, own.all
                 )
-            })
-        };
-        // Without a former version next to it, only this catches the second deploy of a broken version.
-        let Counts {
-            requests, failures, ..
-        } = self.own;
-        let is_alone = !self.are_others_former || self.others.requests == 0.0;
-        let is_broken = is_alone && failures >= deviations * BAD_MIN && 2.0 * failures > requests;
-        worse("failed", |counts| counts.failures, FAILURE_TOLERANCE)
-            .or_else(|| worse("refused or failed", Counts::errors, REFUSAL_TOLERANCE))
-            .or_else(|| is_broken.then(|| format!("has failed {failures} of {requests} requests")))
+            },
+        );
+        failed.or_else(|| {
+let (own, comparison) = judge(Counts::unusual_share, UNUSUAL_TOLERANCE, 0.5)?;
+Some(format!("has refused or redirected {} of {} sampled requests that used to succeed{comparison}", own.part, own.all))
+})
     }
 }
 
@@ -165,7 +204,14 @@ impl<'a> Judge<'a> {
     ) -> Result<Judge<'a>, CallError> {
         let reading = reader.read().await?;
         let all = reading.endpoints(&former);
-        let mut earlier: Counts = all.map(|endpoint| Counts::increase(None, endpoint)).sum();
+        let samples = reading
+            .nodes
+            .iter()
+            .map(|view| Counts::samples(None, view, &former));
+        let mut earlier: Counts = all
+            .map(|endpoint| Counts::increase(None, endpoint))
+            .chain(samples)
+            .sum();
         let recent = Vec::from_iter(
             reading
                 .endpoints(&former)
@@ -176,8 +222,9 @@ impl<'a> Judge<'a> {
             .iter()
             .map(|recent| recent.rate * recent.failure_share)
             .sum();
-        // Failures that have begun shortly before the deploy are not the new version's.
-        if rate > 0.0 {
+        // Failures that have begun shortly before the deploy are not the new version's. Those of a single endpoint
+        // may come from an earlier attempt of this deploy.
+        if rate > 0.0 && former.len() > 1 {
             earlier.failures = earlier.failures.max(earlier.requests * failing / rate);
         }
         let latencies = recent.iter().filter_map(|recent| recent.latency);
@@ -328,7 +375,7 @@ mod tests {
 
     #[test]
     fn only_what_the_control_group_does_not_share_is_harm() {
-        // Each group has its requests, its failures and its refusals.
+        // Each group has its requests, its failures and its refusals. All requests are sampled.
         let none = [0, 0, 0];
         let good = [10_000, 0, 0];
         for (own, others, earlier, expected) in [
@@ -344,9 +391,10 @@ mod tests {
                 [30, 0, 30],
                 [60, 0, 6],
                 good,
-                "has refused or failed 30 of 30 requests, against 10% at the other endpoints",
+                "has refused or redirected 30 of 30 sampled requests that used to succeed, against 10% at the other \
+                 endpoints",
             ),
-            // A scanner, and a database that is down, affect all endpoints.
+            // An expired token, and a database that is down, affect all endpoints.
             ([200, 0, 120], [400, 0, 220], good, ""),
             ([200, 200, 0], [400, 400, 0], good, ""),
             ([4, 4, 0], [8, 8, 0], good, ""),
@@ -372,6 +420,19 @@ mod tests {
                 "has failed 20 of 20 requests",
             ),
             ([20, 20, 0], none, none, "has failed 20 of 20 requests"),
+            // The repetition of a failed deploy has the broken version as its past.
+            (
+                [40, 16, 0],
+                none,
+                [100, 40, 0],
+                "has failed 16 of 40 requests",
+            ),
+            (
+                [50, 0, 50],
+                none,
+                [60, 0, 55],
+                "has refused or redirected 50 of 50 sampled requests that used to succeed",
+            ),
             (none, none, none, ""),
         ] {
             let counts = |numbers: [u32; 3]| {
@@ -379,7 +440,8 @@ mod tests {
                 Counts {
                     requests,
                     failures,
-                    refusals,
+                    sampled: requests,
+                    unusual: failures + refusals,
                 }
             };
             let groups = Groups {

@@ -259,7 +259,12 @@ impl Restart<'_> {
         let state = if !has_others {
             "it stays in use, because there is no other endpoint".to_owned()
         } else if let Err(error) = self.take_out(ready, report).await {
-            format!("it could not be drained: {}", crate::chain(&error))
+            let state = if report.left_marked.is_some() {
+                "it is out of use, but"
+            } else {
+                "it"
+            };
+            format!("{state} could not be drained: {}", crate::chain(&error))
         } else {
             format!(
                 "it is drained, and stays out of use for {}; fix it and deploy again, or run `raftgate endpoint \

@@ -105,7 +105,8 @@ impl<'a> WaitWatch<'a> {
             );
         }
         (failed > 0).then(|| {
-            format!("{failed} of the waiting requests failed; use a faster command, or a longer --max-wait")
+            format!("{failed} of the waiting requests failed; use a faster command, or a longer --max-wait if the rule's \
+                 timeout allows that")
         })
     }
 }

@@ -169,8 +169,10 @@ pub struct Observation {
     pub rule: Option<Arc<CompiledRule>>,
     /// The chosen service, with its endpoints at that time.
     pub service: Option<Arc<Service>>,
-    /// The address of the last attempt.
+    /// The address of the last attempt, if the request has failed.
     pub endpoint: Option<String>,
+    /// The address of the endpoint whose response the client gets.
+    pub responder: Option<String>,
     /// The outcome so far.
     pub outcome: Outcome,
     /// The outcome that was reported earlier, and that this one replaces.
@@ -229,6 +231,7 @@ impl Observation {
             rule: rule.map(|(_, rule)| Arc::clone(rule)),
             service: None,
             endpoint: None,
+            responder: None,
         }
     }
 }

@@ -296,11 +296,6 @@ impl Endpoint {
             .count_attempt(started, is_failure, response_seconds);
     }
 
-    /// Counts a 4xx response.
-    pub fn count_refusal(&self) {
-        self.health.count_refusal();
-    }
-
     /// Records that the endpoint responded to a request.
     pub fn note_answer(&self) {
         self.health.note_answer();

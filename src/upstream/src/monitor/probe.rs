@@ -179,7 +179,14 @@ impl Checker {
         let run = async |settings: Check| {
             let certificate = probe.certificate.as_ref();
             let endpoint = self.endpoint(&probe.service, certificate, resolved, &settings.policy);
-            check(&endpoint, &settings).await
+            let checked = check(&endpoint, &settings).await;
+            checked.map_err(|reason| match &settings.policy.request {
+                CheckRequest::Http { host, .. } => format!(
+                    "{reason} (Host: {})",
+                    host.as_deref().unwrap_or(&probe.address)
+                ),
+                _ => reason,
+            })
         };
         let checked = try_join_all(probe.checks().into_iter().map(run));
         if probe.hanging.is_some() {

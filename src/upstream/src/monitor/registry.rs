@@ -241,10 +241,10 @@ impl EndpointRegistry {
         services.get(service)?.get(id)?.upgrade()
     }
 
-    /// Returns the numbers of all requests to an endpoint, of failed ones, and of refused ones.
-    pub fn attempts(&self, service: &Service, id: &EndpointId) -> (u64, u64, u64) {
+    /// Returns the numbers of all requests to an endpoint and of failed ones.
+    pub fn attempts(&self, service: &Service, id: &EndpointId) -> (u64, u64) {
         let health = self.known_health(&service.id, id);
-        health.map_or((0, 0, 0), |health| health.attempts())
+        health.map_or((0, 0), |health| health.attempts())
     }
 
     /// Returns an endpoint's requests in the last 20 to 40 seconds.

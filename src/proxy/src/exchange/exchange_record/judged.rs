@@ -22,12 +22,9 @@ impl ExchangeRecord {
         if let Some(watched) = &self.watched {
             let status = self.outcome().status;
             watched.describe(|observation| {
-                observation.endpoint = self
-                    .failure
-                    .endpoint
-                    .as_ref()
-                    .filter(|_| status >= 400)
-                    .map(|place| place.address.clone());
+                let address = self.failure.endpoint.as_ref().map(|place| &place.address);
+                observation.endpoint = address.filter(|_| status >= 400).cloned();
+                observation.responder = address.filter(|_| self.is_of_backend()).cloned();
             });
             let sender = if self.is_of_backend() {
                 Sender::Backend

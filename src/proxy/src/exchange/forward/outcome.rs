@@ -143,13 +143,8 @@ impl<'a> PassiveCheck<'a> {
                 return BreakerOutcome::Pending(Rc::clone(endpoint));
             }
         }
-        if status.as_u16() >= 400 {
-            if client.explains_response() {
-                return BreakerOutcome::Excused;
-            }
-            if status.is_client_error() {
-                endpoint.count_refusal();
-            }
+        if status.as_u16() >= 400 && client.explains_response() {
+            return BreakerOutcome::Excused;
         }
         self.note_status(endpoint, status);
         match status.is_server_error() {

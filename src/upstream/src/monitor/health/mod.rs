@@ -94,8 +94,7 @@ pub(crate) struct EndpointHealth {
     unanswered: AtomicU64,
     /// The number of all failed requests.
     failures: AtomicU64,
-    /// The number of all 4xx responses.
-    refusals: AtomicU64,
+
     recent: Window,
     /// The number of requests in flight, if the service's policy compares loads.
     in_flight: AtomicU32,
@@ -315,10 +314,6 @@ impl EndpointHealth {
         }
     }
 
-    pub(crate) fn count_refusal(&self) {
-        self.refusals.fetch_add(1, Ordering::Relaxed);
-    }
-
     pub(crate) fn begin_request(&self) {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
     }
@@ -354,13 +349,12 @@ impl EndpointHealth {
         (since != 0).then(|| Duration::from_millis(stamp(now).saturating_sub(since)))
     }
 
-    /// Returns the numbers of all requests, of failed ones, and of refused ones.
-    pub(super) fn attempts(&self) -> (u64, u64, u64) {
+    /// Returns the numbers of all requests and of failed ones.
+    pub(super) fn attempts(&self) -> (u64, u64) {
         let failures = self.failures.load(Ordering::Relaxed);
         (
             self.responses.load(Ordering::Relaxed) + self.unanswered.load(Ordering::Relaxed),
             failures,
-            self.refusals.load(Ordering::Relaxed),
         )
     }
 
