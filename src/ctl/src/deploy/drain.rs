@@ -114,6 +114,7 @@ pub(crate) async fn until_drained(
         .unwrap_or(if flags.force { GRACE } else { patience });
     let started = Instant::now();
     let mut cut = 0;
+    let mut previous_requests = 0;
     let mut complete_at = Instant::now();
     let mut most: Vec<Open> = Vec::new();
     let mut progress = Progress::default();
@@ -135,8 +136,10 @@ pub(crate) async fn until_drained(
             grace.max(SHORTEST_WAIT)
         };
         if flags.force && started.elapsed() >= grace {
-            cut = requests.max(cut);
+            // The cluster may have cut the requests since the previous round.
+            cut = requests.max(previous_requests).max(cut);
         }
+        previous_requests = requests;
         let unfinished = drain
             .endpoints
             .iter()
