@@ -120,7 +120,8 @@ impl Counts {
         }
     }
 
-    /// Returns the share of redirects and errors. It includes failures, so that a repair that turns 500 into 404 passes.
+    /// Returns the share of redirects and errors. It includes failures, so that a repair that turns 500 into
+    /// 404 passes.
     fn unusual_share(self) -> Share {
         Share {
             part: self.unusual,

@@ -105,8 +105,10 @@ impl<'a> WaitWatch<'a> {
             );
         }
         (failed > 0).then(|| {
-            format!("{failed} of the waiting requests failed; use a faster command, or a longer --max-wait if the rule's \
-                 timeout allows that")
+            format!(
+                "{failed} of the waiting requests failed; use a faster command, or a longer --max-wait if \
+                 the rule's timeout allows that"
+            )
         })
     }
 }
