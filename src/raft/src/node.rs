@@ -239,6 +239,7 @@ impl Node {
             match tokio::time::timeout_at(deadline, self.read_once()).await {
                 Err(_) => break,
                 Ok(Ok(state)) => {
+                    shared.proposals.writes.note_read(started, true);
                     let half_time = started + deadline.saturating_duration_since(started) / 2;
                     return Ok(levels::or_first(&shared, state, half_time).await);
                 }
@@ -248,6 +249,7 @@ impl Node {
                 break;
             }
         }
+        shared.proposals.writes.note_read(started, false);
         // Many writes begin with a read. A missing leader is already a problem.
         if core.leader_with_quorum().is_some() {
             shared

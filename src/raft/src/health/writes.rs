@@ -32,6 +32,8 @@ struct Streaks {
     all: Option<Unfinished>,
     /// The same for writes that were sent and are not probes, with the end of the last one.
     lost: Option<(Unfinished, Instant)>,
+    /// The start of the first read that has failed since the last successful one. Many writes begin with a read.
+    reads: Option<Instant>,
 }
 
 #[derive(Debug, Clone)]
@@ -69,12 +71,31 @@ impl WriteWatch {
         }
     }
 
+    /// Records the end of a read that began at `started`.
+    pub(crate) fn note_read(&self, started: Instant, has_succeeded: bool) {
+        let reads = &mut self.0.lock().reads;
+        *reads = reads.or(Some(started)).filter(|_| !has_succeeded);
+    }
+
     fn age(&self) -> Duration {
-        self.0
-            .lock()
+        let streaks = self.0.lock();
+        let starts = streaks
             .all
-            .as_ref()
-            .map_or(Duration::ZERO, |writes| writes.since.elapsed())
+            .iter()
+            .map(|writes| writes.since)
+            .chain(streaks.reads);
+        starts.min().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Returns the reads that have failed for too long.
+    fn overdue_reads(&self, limit: Duration) -> Option<Unfinished> {
+        let since = self
+            .0
+            .lock()
+            .reads
+            .filter(|since| since.elapsed() >= limit)?;
+        let last_error = Some("a read has timed out".to_owned());
+        Some(Unfinished { since, last_error })
     }
 
     /// Returns the writes that have been without an outcome for too long.
@@ -119,6 +140,7 @@ pub(crate) async fn run(node: Node) {
             let timeout = core.timing.for_commit(PROBE_TIMEOUT);
             if tokio::time::timeout(timeout, settled).await == Ok(true)
                 && node.read(Instant::now() + timeout).await.is_ok()
+                && shared.proposals.writes.age() >= probe_after
             {
                 // The proposal records its own result.
                 let _ = levels::probe(&shared, Instant::now() + timeout).await;
@@ -130,9 +152,16 @@ pub(crate) async fn run(node: Node) {
 
 impl WriteWatch {
     pub(super) fn writes_trouble(&self, core: &Core) -> Option<Trouble> {
+        let limit = core.timing.for_problem(FAILING_MAX);
+        // A missing leader is already a problem. When it returns, reads still fail until this node has caught up.
+        let reads = || {
+            self.overdue_reads(limit)
+                .filter(|_| core.leader_with_quorum().is_some())
+        };
         // An ephemeral node may not propose the write that would end the problem.
         let writes = self
-            .overdue(core.timing.for_problem(FAILING_MAX))
+            .overdue(limit)
+            .or_else(reads)
             .filter(|_| !core.tiers.is_own_ephemeral)?;
         let detail = format!(
             "None has succeeded for {} seconds ({}). The node keeps proxying. Check the disks of \

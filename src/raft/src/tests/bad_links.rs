@@ -277,3 +277,35 @@ async fn a_sudden_delay_during_a_large_write_causes_no_election() {
     assert_eq!(node.status().term, term);
     cluster.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_its_leader_back_names_a_problem_until_its_reads_succeed() {
+    let (cluster, [leader, behind, other]) = Cluster::start_calm().await;
+    let connect = |is_closed| {
+        let link = Link {
+            is_closed,
+            ..Link::default()
+        };
+        set_links(&[behind], &[leader, other], link);
+        set_links(&[leader, other], &[behind], link);
+    };
+    let node = cluster.node(behind);
+    let names_writes = || {
+        node.troubles()
+            .iter()
+            .any(|trouble| trouble.kind == TroubleKind::WritesFailing)
+    };
+    connect(true);
+    until("the leader is lost", || !node.status().quorum).await;
+    put_at(&cluster.node(leader), "orders", "new").await;
+    let long = Instant::now() + Duration::from_secs(20);
+    assert!(node.read(long).await.is_err() && !names_writes());
+    cluster.running[&behind].brake.send_replace(true);
+    connect(false);
+    until("the leader is back", || node.status().quorum).await;
+    assert!(names_writes());
+    // The problem ends without a further call of a client.
+    cluster.running[&behind].brake.send_replace(false);
+    cluster.no_troubles().await;
+    cluster.stop().await;
+}
