@@ -181,6 +181,8 @@ async fn a_rotation_that_cannot_finish_is_refused_before_it_begins() {
     let mut machines = Machines::with_learners(&[1]).await;
     let obstacle = machines.tls(1, "node-key.pem.next.new");
     machines.0.nodes[1].kill();
+    // A new node replaces its key immediately, so the kill may have left the temporary file.
+    let _ = fs::remove_file(&obstacle);
     fs::create_dir(&obstacle).unwrap();
     machines.start(1).await;
     machines
