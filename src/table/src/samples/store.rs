@@ -4,12 +4,13 @@
 //! each earlier hour. A list of distinct shapes keeps the rare requests that the sample misses.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;
 use std::ops::AddAssign;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use foldhash::HashMap;
 use itertools::Itertools as _;
 use parking_lot::Mutex;
 use raftgate_model::{Name, Revision};
@@ -100,7 +101,7 @@ impl Shapes {
         let new = || Inner {
             started: now,
             periods: BTreeMap::new(),
-            rare: HashMap::new(),
+            rare: HashMap::default(),
             rare_bytes: 0,
             observations: Vec::new(),
         };
@@ -310,7 +311,7 @@ fn evict(all: &mut HashMap<u64, Rare>) {
     let mut entries = teams.into_values().max_by_key(Vec::len).unwrap_or_default();
     let count = entries.len().div_ceil(8);
     entries.sort_by_key(|(_, rare)| Reverse(rare.minute));
-    let mut ranks = HashMap::new();
+    let mut ranks = HashMap::default();
     let ranked = entries.into_iter().map(|(key, rare)| {
         let rank: &mut usize = ranks
             .entry((&rare.shape.route, rare.shape.rule))

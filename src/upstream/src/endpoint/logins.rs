@@ -45,6 +45,13 @@ pub fn logs_connection_in(headers: &HeaderMap) -> bool {
 /// Returns true if a response with these headers offers or confirms a login of its connection.
 #[inline]
 pub(super) fn binds_connection(headers: &HeaderMap) -> bool {
+    // One pass over a usual response's names costs less than two lookups.
+    if !headers
+        .keys()
+        .any(|name| name == WWW_AUTHENTICATE || name == PERSISTENT_AUTH)
+    {
+        return false;
+    }
     let lines = headers.get_all(WWW_AUTHENTICATE).iter();
     let mut challenges = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
     let mut persistence = headers.get_all(&PERSISTENT_AUTH).iter();
