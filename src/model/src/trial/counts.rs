@@ -13,6 +13,8 @@ pub const ROUTES_MAX: usize = 50;
 const COHORTS_MAX: usize = 50;
 /// The number of sets into which the cookies are divided, and likewise the addresses.
 const CLIENT_SETS: u32 = 16;
+/// The factor by which the trial's group may exceed the control group among many users, who may retry failures.
+const IMBALANCE_MAX: u64 = 8;
 
 /// The place of a request in a trial's counts.
 #[derive(Debug)]
@@ -249,6 +251,24 @@ impl Tally {
             others.without_each(self.clients.values().chain(pinned).collect())
         });
         rests.into_iter().flatten()
+    }
+
+    /// Returns counts in which an address is not left out if it may be a load balancer, or `None` if
+    /// there is no such address.
+    ///
+    /// A balancer's users are in both groups. It also hides them, so that the other addresses have
+    /// sent fewer than `evidence` requests of the trial's group with a cookie or a session.
+    pub fn trusting_balancer(&self, evidence: u64) -> Option<Tally> {
+        let pinned = |set: &AddressCounts| set.pinned.groups.each_ref().map(Counts::requests);
+        let all = self.addresses.values().map(|set| pinned(set)[0]);
+        let all = all.fold(0, u64::saturating_add);
+        let (balancer, _) = self.addresses.iter().find(|(_, set)| {
+            let [trial, control] = pinned(set);
+            trial > all / 2 && all - trial < evidence && control >= trial / IMBALANCE_MAX
+        })?;
+        let mut tally = self.clone();
+        tally.addresses.remove(balancer);
+        Some(tally)
     }
 
     /// Returns the sets of addresses, unless one address has sent all requests. That one is a load

@@ -156,13 +156,10 @@ impl Run {
         })
     }
 
-    /// Returns a verdict if the trial is worse only for several cookies of one address. They may be one hostile
-    /// client's, so they end no trial early. They may also be all users behind a balancer, so they prevent a promotion.
+    /// Returns a verdict if the trial is worse for several cookies of an address that seems to be a load balancer.
+    /// There is no other evidence about pages and their files then, so the change is not promoted.
     fn doubt(&self, tally: &Tally, may_name: impl Fn(&str) -> bool) -> Option<Verdict> {
-        let by_cookie = Tally {
-            addresses: BTreeMap::new(),
-            ..tally.clone()
-        };
+        let by_cookie = tally.trusting_balancer(SUCCESSES_MIN)?;
         let finding = TrialRule(&self.settings).failure(&by_cookie, true)?;
         let mut verdict = self.worse(finding, may_name);
         verdict.reason += "; only one client address has seen that, so if it is a load balancer, add it to \

@@ -288,21 +288,27 @@ fn the_leader_goes_first_only_if_the_followers_stay_silent() {
 }
 
 #[test]
-fn failures_of_several_cookies_at_one_address_abort_nothing_early_but_prevent_the_promotion() {
-    for (cookies, expected) in [
-        (1, "promote passed"),
-        (5, "only one client address has seen that"),
+fn the_cookies_of_one_address_prevent_a_promotion_only_if_it_hides_all_users() {
+    let doubt = "only one client address has seen that";
+    for (case, cookies, is_in_both_groups, has_other_users, expected) in [
+        ("one user", 1, true, false, "promote passed"),
+        ("a balancer", 5, true, false, doubt),
+        ("collected cookies", 5, false, false, "promote passed"),
+        ("an imitated balancer", 5, true, true, "promote passed"),
     ] {
         let mut script = Script::new(true);
         for number in 0..100 {
-            // The users share an address, and a monitor without cookies has another.
-            for (group, address, status) in [
-                (Group::Trial, 1, 500),
-                (Group::Control, 1, 200),
-                (Group::Trial, 2, 200),
-                (Group::Control, 2, 200),
+            // Address 1 fails in the trial, address 2 is a monitor without cookies, and the others are users.
+            let user = 3 + number % 5;
+            for (group, address, status, is_sent) in [
+                (Group::Trial, 1, 500, true),
+                (Group::Control, 1, 200, is_in_both_groups),
+                (Group::Trial, 2, 200, true),
+                (Group::Control, 2, 200, true),
+                (Group::Trial, user, 200, has_other_users && number < 80),
+                (Group::Control, user, 200, has_other_users && number < 80),
             ] {
-                let client = (address == 1).then_some(number % cookies + 8 * group as u32);
+                let client = (address != 2).then_some(number % cookies + 8 * group as u32);
                 let seat = Seat {
                     group,
                     route: "shop".into(),
@@ -315,12 +321,14 @@ fn failures_of_several_cookies_at_one_address_abort_nothing_early_but_prevent_th
                     response: Response::of(status, false),
                     ..Outcome::default()
                 };
-                script.tally.note_outcome(&seat, None, outcome);
+                if is_sent {
+                    script.tally.note_outcome(&seat, None, outcome);
+                }
             }
         }
-        assert_eq!(script.play_well(150), None);
+        assert_eq!(script.play_well(150), None, "{case}");
         let summary = summary(script.play_well(100));
-        assert!(summary.contains(expected), "{summary}");
-        assert_eq!(summary.starts_with("abort"), cookies > 1, "{summary}");
+        assert!(summary.contains(expected), "{case}: {summary}");
+        assert_eq!(summary.starts_with("abort"), expected == doubt, "{case}");
     }
 }
