@@ -4,6 +4,8 @@ use raftgate_model::{NodeId, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::EndpointRef;
+
 /// A change that is being tried, or was.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -24,6 +26,10 @@ pub struct Trial {
     pub changes: Vec<TrialChange>,
     /// The number of further changes.
     pub changes_omitted: usize,
+    /// The endpoints that only the change uses, which can be drained after an abort. Only the response
+    /// to the write lists them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub new_endpoints: Vec<EndpointRef>,
     /// The state: `running`, `promoted` or `aborted`.
     pub state: String,
     /// The kind of reason for the end: `passed`, `worse`, `quiet`, `manual`, `conflict`, `node` or

@@ -302,7 +302,13 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
             connection.print_fingerprint()
         }
     };
-    result?;
+    match result {
+        Err(error) if connection.waits.drain => {
+            let flags = &connection.waits.closing;
+            return Err(deploy::drain::after_abort(&client, error, flags, &mut Vec::new()).await);
+        }
+        result => result?,
+    }
     deploy::after_write(&client, &connection.waits, &connection.verification).await?;
     Ok(ExitCode::SUCCESS)
 }

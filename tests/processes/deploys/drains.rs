@@ -216,22 +216,26 @@ async fn a_version_that_was_undone_is_drained() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_version_of_an_aborted_trial_is_drained() {
-    let cluster = Cluster::start_single("").await;
-    let [old, new] = [App::start().await, App::start().await];
-    cluster.shop(&[&old], json!({})).await;
-    let abort = async {
-        eventually("the trial runs", || async {
-            (cluster.drain_state(&new).await == "inUse").then_some(())
-        })
-        .await;
-        let trials = cluster.get(0, "/v1/trials").await.unwrap();
-        let id = trials["items"][0]["id"].as_str().unwrap();
-        cluster.says(&format!("trial abort {id}"), 0, &[]).await;
+    let check = async |command: &str| {
+        let cluster = Cluster::start_single("").await;
+        let [old, new] = [App::start().await, App::start().await];
+        cluster.shop(&[&old], json!({})).await;
+        let abort = async {
+            eventually("the trial runs", || async {
+                (cluster.drain_state(&new).await == "inUse").then_some(())
+            })
+            .await;
+            let trials = cluster.get(0, "/v1/trials").await.unwrap();
+            let id = trials["items"][0]["id"].as_str().unwrap();
+            cluster.says(&format!("trial abort {id}"), 0, &[]).await;
+        };
+        let command = format!("{command} --to {} --trial=1h", new.address);
+        let drained = format!("{} is drained", new.address);
+        let parts = ["nothing was changed", &drained];
+        let (output, ()) = tokio::join!(cluster.says(&command, 4, &parts), abort);
+        assert!(!output.contains(&old.address), "{output}");
     };
-    let deploy = format!("deploy shop --to {} --trial=1h", new.address);
-    let drained = format!("{} is drained", new.address);
-    let parts = ["nothing was changed", &drained];
-    tokio::join!(cluster.says(&deploy, 4, &parts), abort);
+    tokio::join!(check("deploy shop"), check("route set shop --drain"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

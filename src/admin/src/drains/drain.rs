@@ -174,28 +174,45 @@ impl Subject {
         let live = shared.admin.live.load();
         let client = Arc::clone(&call.principal);
         offload(usize::MAX, move || {
-            let table_at = |revision| {
-                let past = state.at(revision)?.with_endpoints(state.endpoints().clone());
-                Some(live.with_resources_of(&past))
+            let state_at = |revision| {
+                let past = state.at(revision)?;
+                Some(past.with_endpoints(state.endpoints().clone()))
             };
-            let before = revision.0.checked_sub(1).map(Revision).and_then(table_at);
-            let (before, after) = before.zip(table_at(revision)).ok_or_else(|| {
+            let before = revision.0.checked_sub(1).map(Revision).and_then(state_at);
+            let (before, after) = before.zip(state_at(revision)).ok_or_else(|| {
+                let advice = "name the endpoints instead";
                 Problem::not_found(format!(
-                    "the history does not have the changes of revision {revision}; name the endpoints instead"
+                    "the history does not have the changes of revision {revision}; {advice}"
                 ))
             })?;
-            // Requests may still be open at a service whose last route an earlier revision has deleted.
-let changes = state.history_at(revision).into_iter().flat_map(|entry| &entry.changes);
-let services = changes.filter(|change| change.key.kind == Kind::Service);
-let removed = services.flat_map(|change| &listed(&before, &change.key.name) - &listed(&after, &change.key.name));
-let mut former = before.endpoints_in_use();
-former.extend(removed);
-let unused = &former - &after.endpoints_in_use();
-            let own = unused.into_iter().filter(|(service, _)| check_own(&client, service.as_str()).is_ok());
-            Ok(own.map(|(service, address)| place(service, address)).collect())
+            Ok(withdrawn(&live, &before, &after, &client))
         })
         .await
     }
+}
+
+/// Returns the endpoints of `client` that the change from `before` to `after` takes out of use.
+pub(crate) fn withdrawn(
+    live: &Snapshot,
+    before: &State,
+    after: &State,
+    client: &Principal,
+) -> Vec<Place> {
+    let old_table = live.with_resources_of(before);
+    let new_table = live.with_resources_of(after);
+    let mut former = old_table.endpoints_in_use();
+    // Requests may still be open at a service whose last route an earlier revision has deleted.
+    let changed = after.changes_since(before).filter_map(|(old, _)| old);
+    for service in changed.filter(|resource| resource.key.kind == Kind::Service) {
+        let name = &service.key.name;
+        former.extend(&listed(&old_table, name) - &listed(&new_table, name));
+    }
+    let unused = &former - &new_table.endpoints_in_use();
+    unused
+        .into_iter()
+        .filter(|(service, _)| check_own(client, service.as_str()).is_ok())
+        .map(|(service, address)| place(service, address))
+        .collect()
 }
 
 /// Returns the endpoints that a service lists, whether or not a route leads to them.

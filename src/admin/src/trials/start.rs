@@ -1,9 +1,11 @@
 //! Turns a write with the parameter `trial` into a trial.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use itertools::Itertools as _;
 use raftgate_admission::at;
+use raftgate_api as api;
 use raftgate_model::Operation;
 use raftgate_model::schema::walk::references_in;
 use raftgate_model::trial::{
@@ -13,10 +15,13 @@ use raftgate_model::{
     Chunk, CommandBody, Digest, IdempotencyKey, Kind, Outcome, Refusal, Resource, ResourceKey,
     State, Stored as _, Transaction,
 };
+use raftgate_upstream::census::Place;
 use serde_json::Value;
 
-use super::calls::{find, of_running};
+use super::calls::{Known, find, of_running};
 use crate::Shared;
+use crate::drains::drain::withdrawn;
+use crate::protocol::body::offload;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{change_word, now};
@@ -147,15 +152,15 @@ pub(crate) async fn start(
         .as_ref()
         .map_or_else(|| TrialId(fastrand::u32(..)), id_of);
     let request = key.map(|key| Digest(key.request_sha256));
-    let started = |trial| WriteResult {
-        trial: Some(trial),
-        ..WriteResult::nothing(state.revision())
-    };
     if let Some(known) = find(&state, id) {
-        return match known.record().request == request && request.is_some() {
-            true => Ok(started(known.shown(shared).await)),
-            false => Err(Problem::idempotency_key_reused()),
+        if request.is_none() || known.record().request != request {
+            return Err(Problem::idempotency_key_reused());
+        }
+        let after = match &known {
+            Known::Running(running) => state.with_trial(running),
+            Known::Ended(_) => None,
         };
+        return started(shared, call, known.shown(shared).await, state, after).await;
     }
     let (result, after) = preview(shared, call, transaction.clone(), state.clone(), shape).await?;
     check(&state, &after)?;
@@ -166,9 +171,10 @@ pub(crate) async fn start(
     }
     if let Some(running) = find_same(&state, &operations, settings) {
         let note = raftgate_checks::codes::trial_exists(running.record.id.to_string());
+        let trial = of_running(&running.record, None);
         return Ok(WriteResult {
             warnings: vec![note],
-            ..started(of_running(&running.record, None))
+            ..started(shared, call, trial, state, Some(after)).await?
         });
     }
     let mut preconditions = transaction.preconditions;
@@ -202,7 +208,31 @@ pub(crate) async fn start(
         operations,
     };
     store(shared, call, chunk, &running).await?;
-    Ok(started(of_running(&running.record, None)))
+    let trial = of_running(&running.record, None);
+    started(shared, call, trial, state, Some(after)).await
+}
+
+/// Returns the result of a write whose `trial` would change `state` to `after`.
+async fn started(
+    shared: &Shared,
+    call: &Call,
+    mut trial: api::Trial,
+    state: State,
+    after: Option<State>,
+) -> Result<WriteResult, Problem> {
+    let revision = state.revision();
+    if let Some(after) = after {
+        let live = shared.admin.live.load();
+        let client = Arc::clone(&call.principal);
+        let find_new = move || Ok(withdrawn(&live, &after, &state, &client));
+        let places = offload(usize::MAX, find_new).await?.into_iter();
+        let named = places.map(|Place { service, address }| api::EndpointRef { service, address });
+        trial.new_endpoints = named.collect();
+    }
+    Ok(WriteResult {
+        trial: Some(trial),
+        ..WriteResult::nothing(revision)
+    })
 }
 
 /// Returns the running trial that has these operations and settings.

@@ -58,6 +58,7 @@ impl TrialArguments {
         mut response: WriteResult,
         trial: Trial,
     ) -> anyhow::Result<()> {
+        client.note_trial(&trial);
         checked.hide_shown(&mut response);
         print_findings(&response);
         let (id, length) = (&trial.id, seconds(trial.seconds));

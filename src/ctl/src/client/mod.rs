@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftgate_api::{AccessResult, Problem, WriteOutcome, WriteResult};
+use raftgate_api::{AccessResult, EndpointRef, Problem, WriteOutcome, WriteResult};
 use raftgate_identity::tls::{ClientFiles, advice, client_config};
 use reqwest::header::{CONTENT_TYPE, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, StatusCode};
@@ -61,6 +61,8 @@ pub(crate) struct Client {
     written: Arc<AtomicU64>,
     /// The revision that already had the content of this client's last write, or 0.
     repeated: Arc<AtomicU64>,
+    /// The endpoints that only this client's last trial uses.
+    tried: Arc<parking_lot::Mutex<Vec<EndpointRef>>>,
     /// The last message about a slow call.
     explained: Arc<parking_lot::Mutex<String>>,
     token: Option<String>,
@@ -152,6 +154,7 @@ impl Client {
             slow_millis: Arc::default(),
             written: Arc::default(),
             repeated: Arc::default(),
+            tried: Arc::default(),
             explained: Arc::default(),
             // A secret from a file or a CI system often ends with a line break.
             token: connection

@@ -1,7 +1,8 @@
-//! Remembers the revisions of a client's writes, so that the command can wait for them afterwards.
+//! Remembers the revisions and trials of a client's writes, so that the command can wait for them afterwards.
 
 use std::sync::atomic::Ordering;
 
+use raftgate_api::{EndpointRef, Trial};
 use raftgate_model::Revision;
 use serde_json::Value;
 
@@ -18,6 +19,16 @@ impl Client {
     pub(crate) fn repeated_revision(&self) -> Option<Revision> {
         Some(Revision(self.repeated.load(Ordering::Relaxed)))
             .filter(|revision| *revision != Revision::ZERO)
+    }
+
+    /// Returns the endpoints that only this client's last trial uses.
+    pub(crate) fn tried_endpoints(&self) -> Vec<EndpointRef> {
+        self.tried.lock().clone()
+    }
+
+    /// Notes a trial that a write has started or joined.
+    pub(crate) fn note_trial(&self, trial: &Trial) {
+        self.tried.lock().clone_from(&trial.new_endpoints);
     }
 
     /// Notes the revision if a response is that of a change of resources, or of a promoted trial.

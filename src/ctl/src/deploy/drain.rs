@@ -294,16 +294,20 @@ pub(super) async fn after_undo(
 }
 
 /// Works like [`after_undo`] for the endpoints of a trial, if `error` says that the trial was aborted.
-pub(super) async fn after_abort(
+pub(crate) async fn after_abort(
     client: &Client,
-    request: DrainRequest,
     error: anyhow::Error,
     flags: &DrainFlags,
     drained: &mut Vec<EndpointDrain>,
 ) -> anyhow::Error {
-    if !error.is::<TooHarmful>() {
+    let endpoints = client.tried_endpoints();
+    if !error.is::<TooHarmful>() || endpoints.is_empty() {
         return error;
     }
+    let request = DrainRequest {
+        revision: None,
+        endpoints: Some(endpoints),
+    };
     let mut progress = Progress::default();
     let started = Instant::now();
     let is_in_use = |drain: Drain| drain.state == DrainState::InUse;

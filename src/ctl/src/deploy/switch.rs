@@ -67,9 +67,8 @@ pub(super) async fn run(
                 .trial
                 .follow(client, Checked::default(), written, trial);
             if let Err(error) = ended.await {
-                let new = of_service(service, &report.ready);
                 let drained = &mut report.drained;
-                return Err(after_abort(client, new, error, &arguments.closing, drained).await);
+                return Err(after_abort(client, error, &arguments.closing, drained).await);
             }
         }
         None => print_findings(&written),
