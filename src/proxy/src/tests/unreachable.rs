@@ -137,3 +137,30 @@ fn a_silent_endpoint_is_skipped_by_all_workers_until_it_recovers() {
         !back.seen().is_empty()
     });
 }
+
+#[test]
+fn a_request_tries_few_endpoints_of_a_large_service_that_refuses() {
+    let port = refusing().port();
+    let all =
+        (0..1000_u32).map(|host| SocketAddr::from(((0x7f04_0001 + host).to_be_bytes(), port)));
+    let all = Vec::from_iter(all);
+    let documents = [(Service, "s", service(&all)), (Route, "r", route_to("s"))];
+    let gateway = Gateway::start(ListenerOptions::default(), &documents);
+    let failed = gateway
+        .metrics
+        .upstream_connects
+        .with_label_values(&["s", "failed"]);
+    let attempts = Vec::from_iter((0..40).map(|_| {
+        let before = failed.get();
+        assert_eq!(status(&gateway.get("/")), 502);
+        failed.get() - before
+    }));
+    assert_eq!(attempts[..31], [32; 31]);
+    assert_eq!(attempts[32..], [3; 8]);
+
+    let _backend = Backend::at(std::net::TcpListener::bind(all[500]).unwrap(), OK);
+    pass_until("a probe finds the endpoint", || {
+        status(&gateway.get("/")) == 200
+    });
+    assert!((0..20).all(|_| status(&gateway.get("/")) == 200));
+}

@@ -3,6 +3,7 @@
 mod hanging;
 mod in_flight;
 pub(super) mod marks;
+mod outage;
 mod policy;
 mod runtime;
 mod starts;
@@ -101,6 +102,9 @@ impl Upstreams {
         tried: &[Rc<Endpoint>],
     ) -> Result<Rc<Endpoint>, NoEndpoint> {
         self.with_runtime(service, certificate, |runtime| {
+            if runtime.has_outage() {
+                return runtime.last_resort(tried);
+            }
             let chosen = service
                 .spec
                 .load_balancing
@@ -204,6 +208,10 @@ impl Upstreams {
                         })
                     },
                     |runtime| {
+                        if runtime.has_outage() {
+                            runtime.probe_next();
+                            return false;
+                        }
                         runtime.weighted().any(|(_, endpoint)| {
                             runtime.probe(endpoint);
                             !endpoint.is_excluded()
@@ -246,6 +254,9 @@ impl Upstreams {
         else {
             return;
         };
+        if !has_fallback && runtime.has_outage() {
+            return;
+        }
         let _one_at_a_time = self.registry.ejecting.lock();
         let mut all = 0_usize;
         let mut ejected = 1_usize;
@@ -274,12 +285,15 @@ impl Upstreams {
     pub fn has_untried(&self, service: &Service, tried: &[Rc<Endpoint>]) -> bool {
         let services = self.services.borrow();
         let is_new = |runtime: &Runtime| {
+            if runtime.has_outage() {
+                return runtime.has_untried_last_resort(tried);
+            }
             let is_panic = runtime.is_panic();
             runtime
                 .weighted()
                 .any(|(_, endpoint)| !is_in(endpoint, tried) && may_be_chosen(endpoint, is_panic))
         };
-        services.get(&key_of(&service.id)).is_some_and(is_new)
+        tried.len() < outage::TRIED_MAX && services.get(&key_of(&service.id)).is_some_and(is_new)
     }
 
     /// Returns true if a usable endpoint is neither `current` nor in `tried`.
@@ -295,7 +309,7 @@ impl Upstreams {
         self.services
             .borrow()
             .get(&key_of(&service.id))
-            .is_some_and(|runtime| runtime.weighted().any(is_other))
+            .is_some_and(|runtime| !runtime.has_outage() && runtime.weighted().any(is_other))
     }
 
     /// Returns the service's load across all workers, if the service has limits or a breaker.

@@ -106,6 +106,16 @@ impl Runtime {
         index.map(|index| Rc::clone(&self.endpoints[index]))
     }
 
+    /// Draws a usable endpoint of a large service by weight, which usually spares a scan of all.
+    pub(super) fn draw_among_many(&self, tried: &[Rc<Endpoint>]) -> Option<Rc<Endpoint>> {
+        let tier = self.tiers.first().filter(|_| self.is_large())?;
+        let places = (0..PICKS_MAX).map_while(|_| tier.draw(None));
+        let mut drawn = places.map(|place| &self.endpoints[tier.indexes[place]]);
+        drawn
+            .find(|endpoint| !endpoint.is_excluded() && !is_in(endpoint, tried))
+            .cloned()
+    }
+
     /// Returns a test for the indexes of usable endpoints that are not in `tried`.
     pub(super) fn candidates(&self, tried: &[Rc<Endpoint>]) -> impl Fn(usize) -> bool {
         let is_panic = LazyCell::new(|| self.is_panic());

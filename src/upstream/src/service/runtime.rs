@@ -8,6 +8,7 @@ use itertools::{Itertools as _, izip};
 use raftgate_model::spec;
 use raftgate_table::{Certificate, Service};
 
+use super::outage::Outage;
 use super::policy::Tier;
 use super::starts::Starts;
 use super::zones::Zones;
@@ -36,10 +37,11 @@ pub(super) struct Runtime {
     /// The round robin over the endpoints with the lowest priority value.
     pub(super) robin: RoundRobin,
     pub(super) points: Points,
-    /// The endpoints by priority, if the service has `loadBalancing`.
+    /// The endpoints by priority, if the service has `loadBalancing` or is large.
     pub(super) tiers: Vec<Tier>,
     pub(super) starts: Starts,
     pub(super) zones: Option<Box<Zones>>,
+    pub(super) outage: Outage,
 }
 
 impl Runtime {
@@ -93,8 +95,9 @@ impl Runtime {
             tiers: Vec::new(),
             starts: Starts::default(),
             zones: None,
+            outage: Outage::default(),
         };
-        if service.spec.load_balancing.is_some() {
+        if service.spec.load_balancing.is_some() || runtime.is_large() {
             runtime.tiers = runtime.group_by_priority();
         }
         runtime
@@ -258,6 +261,9 @@ impl Runtime {
     /// Selects an endpoint by weight, preferring those that are not in `tried`.
     #[cold]
     pub(super) fn select_by_weight(&mut self, tried: &[Rc<Endpoint>]) -> Option<Rc<Endpoint>> {
+        if let Some(drawn) = self.draw_among_many(tried) {
+            return Some(drawn);
+        }
         let is_panic = self.is_panic();
         let point = self.points.next_point();
         let is_new = |endpoint: &Rc<Endpoint>| !is_in(endpoint, tried);

@@ -41,6 +41,13 @@ use self::recent::Window;
 use self::verdict::{CheckResult, CheckState};
 use crate::addresses::EndpointId;
 
+static RECOVERIES: AtomicU64 = AtomicU64::new(0);
+
+/// Returns a number that changes whenever an exclusion of any endpoint ends.
+pub(crate) fn recoveries() -> u64 {
+    RECOVERIES.load(Ordering::Acquire)
+}
+
 /// The delay between the first failure and the first probe. It doubles after each failed probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum interval between two probes.
@@ -184,6 +191,9 @@ impl EndpointHealth {
             Ordering::Relaxed,
         );
         let before = self.exclusions.swap(exclusions, Ordering::Relaxed);
+        if before & !exclusions != 0 {
+            RECOVERIES.fetch_add(1, Ordering::Release);
+        }
         if before != 0 && exclusions == 0 {
             self.note_recovered();
         }
