@@ -8,7 +8,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use raftgate_config::OutboundProxy;
-use raftgate_model::spec::{RegistryServers, ServerAddress, is_public_address};
+use raftgate_model::Revision;
+use raftgate_model::spec::{RegistryServers, ServerAddress, ServiceTls, is_public_address};
 use raftgate_table::{Live, ServiceId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, lookup_host};
@@ -28,6 +29,17 @@ pub struct Connector {
     live: Arc<Live>,
     proxy: Option<OutboundProxy>,
     /// Whether only public addresses may be connected to.
+    is_public: bool,
+}
+
+/// Everything that a connection depends on. Only requests with equal destinations share connections.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Destination {
+    server: ServerAddress,
+    tls: Arc<ServiceTls>,
+    /// The version of the client certificate.
+    certificate: Option<Revision>,
+    proxy: Option<OutboundProxy>,
     is_public: bool,
 }
 
@@ -69,6 +81,18 @@ impl Connector {
     /// Returns the current server, for messages and the `Host` header.
     pub fn server(&self) -> &ServerAddress {
         &self.servers.addresses[self.current.load(Ordering::Relaxed) % self.servers.addresses.len()]
+    }
+
+    pub(super) fn destination(&self) -> Destination {
+        let tls = &self.servers.tls;
+        let version_of = |name| Some(self.live.load().certificate(name)?.revision);
+        Destination {
+            server: self.server().clone(),
+            tls: Arc::clone(tls),
+            certificate: tls.client_certificate.as_ref().and_then(version_of),
+            proxy: self.proxy.clone(),
+            is_public: self.is_public,
+        }
     }
 
     /// Returns a connector that stays with the current server, for multi-step exchanges. Its

@@ -10,6 +10,7 @@ use raftgate_table::policy::IntrospectionCall;
 use serde_json::{Map, Value};
 
 use super::IssuerClient;
+use super::http::Repeatable;
 use super::openid_client::{basic_credentials, form};
 
 /// Returns the provider's description of a token.
@@ -24,6 +25,7 @@ pub async fn introspect(
     let source = &call.settings.endpoint;
     let url = source.url().unwrap_or_default();
     let request = Request::post("/")
+        .extension(Repeatable)
         .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
         .header(
             AUTHORIZATION,

@@ -3,6 +3,7 @@
 mod code_flow;
 mod connector;
 mod http;
+mod idle;
 mod introspection;
 mod issuer;
 mod openid_client;
