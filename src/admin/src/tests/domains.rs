@@ -38,6 +38,7 @@ async fn fail_check(teams: &Teams, host: &str, is_own: bool) {
         since: now(),
         issuer_revision: 1,
         fault: Some(fault),
+        probe: None,
     };
     store(&teams.api, vec![check.put(&id(host))]).await;
 }

@@ -157,14 +157,17 @@ impl<'a> Pass<'a> {
                     work.is_failing,
                     since,
                 );
-                if earliest > self.now {
+                let is_counted = !work.schedule.is_exempt_at(self.now);
+                if is_counted && earliest > self.now {
                     wake_at = wake_at.min(earliest);
                     continue;
                 }
                 if work.names().any(|name| busy.contains(name)) {
                     continue;
                 }
-                budget.add(work.is_renewal, work.is_failing, self.now);
+                if is_counted {
+                    budget.add(work.is_renewal, work.is_failing, self.now);
+                }
                 if work
                     .check
                     .as_ref()

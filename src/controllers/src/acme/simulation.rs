@@ -36,6 +36,8 @@ const GRACE: u64 = 8 * HOUR;
 struct Ca {
     /// The times and hosts of all orders.
     orders: Vec<(Timestamp, Vec<String>)>,
+    /// The time after which the orders for some hosts are renewals.
+    first_issued: BTreeMap<Vec<String>, Timestamp>,
     down_until: Timestamp,
     /// The end of a limit on the account, and whether a response has announced it.
     limit: (Timestamp, bool),
@@ -254,7 +256,11 @@ impl World {
                 .iter()
                 .rev()
                 .take_while(|(at, _)| at.plus_millis(HOUR) > now);
-            assert!(recent.clone().count() <= ORDERS_PER_HOUR, "too many orders");
+            let is_first = |(at, hosts): &&(Timestamp, Vec<String>)| {
+                ca.first_issued.get(hosts).is_none_or(|first| first > at)
+            };
+            let counted = recent.clone().filter(is_first).count();
+            assert!(counted <= ORDERS_PER_HOUR, "too many orders");
             if ca.limit.0 > now {
                 assert!(
                     !std::mem::replace(&mut ca.limit.1, true),
@@ -295,6 +301,7 @@ impl World {
             return Some(Err(Failure::interrupted("the download failed")));
         }
         ca.ready_at.remove(&work.id);
+        ca.first_issued.entry(work.hosts.clone()).or_insert(now);
         let (starts_at, expires_at) = (now.plus_millis(delay), now.plus_millis(LIFETIME));
         let (chain, key) = certificate(&work.hosts, starts_at, expires_at);
         let location = Issued::key(&work.id);
@@ -332,6 +339,7 @@ impl World {
                 since,
                 issuer_revision: work.issuer.revision.0,
                 fault,
+                probe: None,
             }
             .put(&work.id),
         ]);
@@ -456,4 +464,25 @@ fn a_wrong_host_is_checked_at_the_stated_times_and_never_ordered() {
     world.pass();
     assert_eq!(world.cas["first"].orders.len(), 1);
     assert_eq!(DnsCheck::all(world.state.status()).count(), 0);
+}
+
+#[test]
+fn renewals_that_are_due_together_exceed_the_limit_on_orders() {
+    let mut world = World::new(0);
+    let hosts = Vec::from_iter((0..60).map(|index| format!("h{index}.example")));
+    for host in &hosts {
+        world.set(Kind::Route, host, Some(json!({"hostnames": [host]})));
+    }
+    let mut orders_within = |start: u64, hours: u64| {
+        world.now = START.plus_millis(start * HOUR);
+        let before = world.cas["first"].orders.len();
+        while world.now < START.plus_millis((start + hours) * HOUR) {
+            world.pass();
+            world.now = world.now.plus_millis(MINUTE);
+        }
+        world.cas["first"].orders.len() - before
+    };
+    assert!(orders_within(0, 1) <= ORDERS_PER_HOUR);
+    orders_within(1, 8);
+    assert!(orders_within(60, 1) >= hosts.len());
 }

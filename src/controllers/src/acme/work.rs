@@ -88,7 +88,10 @@ impl Work {
             schedule, issuer, ..
         } = self;
         if self.task.is_order() && schedule.validity.is_none() && schedule.refusals == 0 {
+            // A proxy passes on only the kind of challenge with which the check has probed it.
+            let probe = self.check.as_ref().and_then(|check| check.probe.as_ref());
             let last = LastChallenge::read(status, issuer.name.as_str()).map(|it| it.kind);
+            let last = probe.map(|probe| probe.kind).or(last);
             let position = issuer
                 .spec
                 .challenges
@@ -97,8 +100,8 @@ impl Work {
             schedule.challenge = position.unwrap_or(0);
         }
         schedule.server.clone_from(&issuer.spec.server);
+        self.has_reservation = self.task.is_order() && !schedule.is_exempt_at(now);
         timing::begin(schedule, issuer.revision.0, self.is_requested, now);
-        self.has_reservation = self.task.is_order();
         schedule.orders.extend(self.has_reservation.then_some(now));
         let mut changes = vec![schedule.put(&self.id), RenewalRequest::remove(&self.id)];
         changes.extend(self.check.take().map(|_| DnsCheck::remove(&self.id)));

@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::{HOUR, RETRY_AFTER_MAX, Schedule, Stored, is_beyond};
 use crate::{Digest, Timestamp};
 
-/// The orders that one CA has received in the last hour.
+/// The orders that one CA has received in the last hour, except for [due renewals](Schedule::is_exempt_at).
 ///
 /// | order | all orders stay below | orders of failing certificates stay below |
 /// |---|---|---|
-/// | renewal | the limit | |
+/// | early renewal | the limit | |
 /// | renewal that has failed | 90 % | 70 % |
 /// | new host | 80 % | 50 %, counted from the host's arrival |
 /// | new host that has failed | 80 % | 50 %, and their repeated orders stay below 10 % |

@@ -57,6 +57,10 @@ pub struct DnsCheck {
     pub issuer_revision: u64,
     /// The fault, unless the check has passed.
     pub fault: Option<DnsFault>,
+    /// The challenge with which the check probes foreign addresses. If the check has passed with one, the host is
+    /// behind a proxy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe: Option<super::Challenge>,
 }
 
 impl Stored for DnsCheck {

@@ -192,6 +192,13 @@ fn is_beyond(time: Timestamp, delay: u64, now: Timestamp) -> bool {
 }
 
 impl Schedule {
+    /// Returns true if an order at that time is a due renewal, which `maxOrdersPerHour` does not count. An order
+    /// that repeats a refused one does count.
+    pub fn is_exempt_at(&self, time: Timestamp) -> bool {
+        let is_valid = self.validity.is_some_and(|(_, end)| time < end);
+        is_valid && self.renew_at <= time && self.refusals == 0
+    }
+
     /// Returns the schedule without the times that only a wrong clock can have written.
     #[must_use]
     pub fn plausible_at(mut self, now: Timestamp) -> Schedule {

@@ -1,4 +1,4 @@
-//! Compiles the status documents of ACME: issued certificates, and the challenges of open orders.
+//! Compiles the status documents of ACME: issued certificates, and the challenges of open orders and checks.
 
 use std::cmp::Reverse;
 use std::sync::{Arc, LazyLock};
@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use imbl::OrdMap;
 use raftgate_identity::secrets::{Keyring, OpenError, SecretLocation};
 use raftgate_model::Stored as _;
-use raftgate_model::acme::{AcmeAccount, Challenge, Issued, Order, SealedCopies};
+use raftgate_model::acme::{AcmeAccount, Challenge, DnsCheck, Issued, Order, SealedCopies};
 use raftgate_model::spec::Chain;
 use raftgate_model::{Kind, Name, Revision, Status, Timestamp};
 use thiserror::Error;
@@ -41,14 +41,17 @@ pub(super) struct IssuedCertificates {
     by_id: OrdMap<String, Arc<Entry>>,
     by_host: OrdMap<String, Vec<Arc<Entry>>>,
     challenges: Arc<[Challenge]>,
+    probes: Arc<[Challenge]>,
 }
 
 impl IssuedCertificates {
     pub(super) fn follow(&mut self, status: &Status, keyring: &Keyring) {
         let old = std::mem::replace(&mut self.status, status.clone());
         let mut has_changed_order = false;
+        let mut has_changed_check = false;
         for key in status.changes_since(&old) {
             has_changed_order |= key.starts_with(Order::PREFIX);
+            has_changed_check |= key.starts_with(DnsCheck::PREFIX);
             if let Some(id) = key.strip_prefix(Issued::PREFIX) {
                 self.remove(id);
                 if let Some(issued) = Issued::read(status, id) {
@@ -59,6 +62,10 @@ impl IssuedCertificates {
         if has_changed_order {
             let orders = Order::all(status);
             self.challenges = orders.flat_map(|(_, order)| order.challenges).collect();
+        }
+        if has_changed_check {
+            let checks = DnsCheck::all(status);
+            self.probes = checks.filter_map(|(_, check)| check.probe).collect();
         }
     }
 
@@ -114,8 +121,8 @@ impl IssuedCertificates {
         &self.status
     }
 
-    pub(super) fn challenges(&self) -> &[Challenge] {
-        &self.challenges
+    pub(super) fn challenges(&self) -> impl Iterator<Item = &Challenge> {
+        self.challenges.iter().chain(&*self.probes)
     }
 
     pub(super) fn is_empty(&self) -> bool {

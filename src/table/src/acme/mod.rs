@@ -185,12 +185,7 @@ impl Snapshot {
     }
 
     fn challenge(&self, is_wanted: impl Fn(&Challenge) -> bool) -> Option<&str> {
-        let found = self
-            .acme
-            .issued
-            .challenges()
-            .iter()
-            .find(|it| is_wanted(it));
+        let found = self.acme.issued.challenges().find(|it| is_wanted(it));
         found.map(|challenge| challenge.key_authorization.as_str())
     }
 

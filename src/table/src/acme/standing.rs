@@ -197,7 +197,8 @@ impl Snapshot {
                     attempt.delay(pause.until, Wait::Pause(pause.message.clone()));
                 }
                 let is_near = !attempt.standing.is_renewal || attempt.at < now.plus_millis(HOUR);
-                queue.extend((is_order && is_near).then_some((rank, index, &issuer.spec)));
+                let is_counted = is_order && !attempt.standing.schedule.is_exempt_at(attempt.at);
+                queue.extend((is_counted && is_near).then_some((rank, index, &issuer.spec)));
             }
             Some(attempt)
         }));

@@ -1,4 +1,4 @@
-//! Checks that all addresses of a host are the cluster's. A CA may validate at any of them, and prefers IPv6.
+//! Checks that all addresses of a host lead to the cluster. A CA may validate at any of them, and prefers IPv6.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -6,9 +6,20 @@ use std::net::IpAddr;
 use hickory_proto::rr::{RData, RecordType};
 use itertools::Itertools as _;
 use raftgate_model::acme::{DnsFault, DnsRecord};
+use raftgate_model::spec::ChallengeKind;
 use raftgate_upstream::dns::RecordSource;
 
+use super::probe::{Probe, Web};
 use super::{Dns, Order, RECORDS_MAX, own_fault, plain, record};
+
+/// The way in which a CA's request could reach the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Path {
+    /// Only through the cluster's own addresses.
+    Direct,
+    /// Through other addresses, if those pass on HTTP-01.
+    Foreign,
+}
 
 fn alias_of(data: &RData) -> Option<String> {
     match data {
@@ -29,7 +40,10 @@ fn address_record(name: &str, address: &IpAddr) -> DnsRecord {
     )
 }
 
-async fn resolve(dns: &Dns<'_, impl RecordSource>, name: &str) -> Result<Vec<RData>, DnsFault> {
+pub(super) async fn resolve(
+    dns: &Dns<'_, impl RecordSource>,
+    name: &str,
+) -> Result<Vec<RData>, DnsFault> {
     let (four, six) = tokio::join!(
         dns.query(name, RecordType::A),
         dns.query(name, RecordType::AAAA)
@@ -57,10 +71,12 @@ async fn own_addresses(
     Ok(own)
 }
 
+/// Returns the fault in the host's addresses, if there is one. Fails if they cannot be looked up.
 pub(super) async fn check(
     order: &Order<'_>,
     dns: &Dns<'_, impl RecordSource>,
-) -> Result<(), DnsFault> {
+    probe: Option<Probe<'_, impl Web>>,
+) -> Result<(Path, Option<DnsFault>), DnsFault> {
     let Order {
         host, points_to, ..
     } = order;
@@ -73,7 +89,17 @@ pub(super) async fn check(
         .filter_map(alias_of)
         .any(|alias| points_to.names.contains(&alias));
     if !addresses.is_empty() && (has_own_alias || addresses.is_subset(&own)) {
-        return Ok(());
+        return Ok((Path::Direct, None));
+    }
+    let path = if addresses.is_empty() || !order.challenges.contains(&ChallengeKind::Http) {
+        Path::Direct
+    } else {
+        Path::Foreign
+    };
+    if let Some(probe) = probe.filter(|_| path == Path::Foreign)
+        && probe.reaches_cluster(dns, &addresses, &own).await
+    {
+        return Ok((path, None));
     }
 
     let aliases = dns.query(host, RecordType::CNAME).await.unwrap_or_default();
@@ -130,10 +156,11 @@ pub(super) async fn check(
     } else {
         ", and remove its other A, AAAA and CNAME records"
     };
-    Err(DnsFault {
+    let fault = DnsFault {
         message: format!("{host} {problem}. Set {settings}{removal}."),
         found,
         needed,
         ..DnsFault::default()
-    })
+    };
+    Ok((path, Some(fault)))
 }

@@ -1,10 +1,11 @@
 //! Checks that a new host's DNS records lead to the cluster and allow the CA, so that no order is wasted on it.
 //!
-//! The check sends nothing to the host itself. A renewal is never checked, because a wrong result must not let a
-//! certificate expire.
+//! A host with foreign addresses passes if a `probe` reaches the cluster through them. A renewal is never checked,
+//! because a wrong result must not let a certificate expire.
 
 mod addresses;
 mod caa;
+mod probe;
 #[cfg(test)]
 mod tests;
 
@@ -19,6 +20,8 @@ use raftgate_upstream::dns::{RecordResolver, RecordSource};
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use self::addresses::Path;
+use self::probe::{Probe, Web};
 use super::job::Job;
 use super::now;
 
@@ -41,12 +44,26 @@ pub(super) async fn run(job: &Job) {
             &work.issuer.account_id,
         ),
     };
-    let fault = match RecordResolver::new(&points_to.resolvers) {
-        Ok(resolver) => order
-            .check(&Dns(&resolver), async || identities(job).await)
-            .await
-            .err(),
-        Err(error) => Some(own_fault(format!("{error}; set `routes.resolvers`"))),
+    // The nodes serve a challenge once it is stored, so the first probe is part of the second check.
+    let stored = work.check.as_ref().and_then(|check| check.probe.as_ref());
+    let probe = stored.map(|challenge| Probe {
+        challenge,
+        web: job,
+    });
+    let (path, fault) = match RecordResolver::new(&points_to.resolvers) {
+        Ok(resolver) => {
+            let identities = async || identities(job).await;
+            order.check(&Dns(&resolver), probe, identities).await
+        }
+        Err(error) => {
+            let fault = own_fault(format!("{error}; set `routes.resolvers`"));
+            (Path::Direct, Some(fault))
+        }
+    };
+    let challenge = || {
+        stored
+            .cloned()
+            .unwrap_or_else(|| probe::new_challenge(host))
     };
     let earlier = work
         .check
@@ -56,6 +73,7 @@ pub(super) async fn run(job: &Job) {
         since: earlier.map_or_else(now, |check| check.since),
         issuer_revision: work.issuer.revision.0,
         fault,
+        probe: (path == Path::Foreign).then(challenge),
     };
     if work.check.as_ref() != Some(&check) {
         let mut changes = vec![check.put(&work.id)];
@@ -117,19 +135,21 @@ impl Order<'_> {
     async fn check(
         &self,
         dns: &Dns<'_, impl RecordSource>,
+        probe: Option<Probe<'_, impl Web>>,
         identities: impl AsyncFnOnce() -> Vec<String>,
-    ) -> Result<(), DnsFault> {
+    ) -> (Path, Option<DnsFault>) {
         let needs_address =
             !self.is_wildcard() && self.challenges.first() != Some(&ChallengeKind::Dns);
-        let of_addresses = if needs_address {
-            addresses::check(self, dns).await
+        let (path, of_addresses) = if needs_address {
+            let checked = addresses::check(self, dns, probe).await;
+            checked.unwrap_or_else(|fault| (Path::Direct, Some(fault)))
         } else {
-            Ok(())
+            (Path::Direct, None)
         };
         let mut fault = match of_addresses {
-            Ok(()) => return caa::check(self, dns, identities).await,
-            Err(fault) if fault.error.is_some() => return Err(fault),
-            Err(fault) => fault,
+            None => return (path, caa::check(self, dns, identities).await.err()),
+            Some(fault) if fault.error.is_some() => return (path, Some(fault)),
+            Some(fault) => fault,
         };
         // The owner can then correct everything at one time. The CAA records behind a wrong alias will not apply.
         let has_alias = fault.found.iter().any(|record| record.kind == "CNAME");
@@ -141,7 +161,7 @@ impl Order<'_> {
             fault.found.extend(further.found);
             fault.needed.extend(further.needed);
         }
-        Err(fault)
+        (path, Some(fault))
     }
 }
 

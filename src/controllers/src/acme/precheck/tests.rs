@@ -1,6 +1,10 @@
+use std::net::IpAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use hickory_proto::rr::rdata::{CAA, CNAME, SOA};
+use http::Response;
+use raftgate_model::spec::ServerAddress;
 use raftgate_upstream::dns::{LookupError, Records};
 
 use super::*;
@@ -43,6 +47,68 @@ impl RecordSource for Zone {
     }
 }
 
+/// The servers of a test, by their addresses.
+struct Servers;
+
+impl Web for Servers {
+    fn can_reach(&self, address: IpAddr) -> bool {
+        address.is_ipv4()
+    }
+
+    async fn get(
+        &self,
+        server: &ServerAddress,
+        address: IpAddr,
+        path: &str,
+    ) -> Option<Response<Bytes>> {
+        let redirect = |url: String| Response::builder().status(301).header("location", url);
+        let head = match (address.to_string().as_str(), server.is_tls) {
+            ("10.1.0.2", false) => redirect(format!("https://{}{path}", server.host)),
+            ("10.1.0.3", _) => redirect(format!("http://other.a.com{path}")),
+            ("10.1.0.4", _) => redirect("http://other.a.com/admin".to_owned()),
+            ("10.1.0.5", _) => redirect(format!("http://other.a.com:9081{path}")),
+            ("10.1.0.6", _) => redirect(format!("http://{}{path}", server.host)),
+            ("10.1.0.7", _) => return Some(Response::new(path.to_owned().into())),
+            ("10.1.0.1" | "10.1.0.2" | "169.254.0.1", _) => {
+                return Some(Response::new("proof\n".into()));
+            }
+            _ => return None,
+        };
+        head.body(Bytes::new()).ok()
+    }
+}
+
+#[tokio::test]
+async fn a_foreign_address_passes_if_a_request_reaches_the_cluster_through_it() {
+    for (case, addresses, passes) in [
+        ("a CDN", "A 10.1.0.1", true),
+        ("one with IPv6", "A 10.1.0.1|w.a.com AAAA fd00::1", true),
+        ("a redirect to HTTPS", "A 10.1.0.2", true),
+        ("a redirect to another host", "A 10.1.0.3", true),
+        (
+            "a stale second address",
+            "A 10.1.0.1|w.a.com A 10.9.9.9",
+            false,
+        ),
+        ("a redirect to another path", "A 10.1.0.4", false),
+        ("a redirect to another port", "A 10.1.0.5", false),
+        ("a loop", "A 10.1.0.6", false),
+        ("a page that shows its path", "A 10.1.0.7", false),
+        ("a link-local address", "A 169.254.0.1", false),
+        (
+            "a public cluster",
+            "A 10.1.0.1|edge.us A 203.0.113.1",
+            false,
+        ),
+    ] {
+        let zone = format!("other.a.com A 10.1.0.1|w.a.com {addresses}");
+        let found = result("w.a.com", ChallengeKind::Http, &zone).await;
+        assert_eq!(found == "passes", passes, "{case}: {found}");
+    }
+    let without_http = result("w.a.com", ChallengeKind::TlsAlpn, "w.a.com A 10.1.0.1").await;
+    assert_ne!(without_http, "passes");
+}
+
 async fn result(host: &str, challenge: ChallengeKind, zone: &str) -> String {
     let points_to = PointsTo {
         names: vec!["edge.us".to_owned()],
@@ -55,13 +121,17 @@ async fn result(host: &str, challenge: ChallengeKind, zone: &str) -> String {
         account: Some("https://ca/1".into()),
     };
     let zone = Zone(format!("edge.us A 10.0.0.1|edge.us A 10.0.0.2|{zone}"));
-    match order
-        .check(&Dns(&zone), async || vec!["ca.test".to_owned()])
-        .await
-    {
-        Ok(()) => "passes".to_owned(),
-        Err(fault) if fault.is_own => format!("own: {}", fault.error.unwrap()),
-        Err(fault) => format!(
+    let mut stored = probe::new_challenge(host);
+    stored.key_authorization = "proof".to_owned();
+    let probe = Probe {
+        challenge: &stored,
+        web: &Servers,
+    };
+    let identities = async || vec!["ca.test".to_owned()];
+    match order.check(&Dns(&zone), Some(probe), identities).await.1 {
+        None => "passes".to_owned(),
+        Some(fault) if fault.is_own => format!("own: {}", fault.error.unwrap()),
+        Some(fault) => format!(
             "{} {:?}",
             fault.message,
             Vec::from_iter(fault.found.iter().map(DnsRecord::to_string))

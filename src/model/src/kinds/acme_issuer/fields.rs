@@ -74,7 +74,8 @@ pub(super) fn spec() -> Type {
         Field::new(
             "maxOrdersPerHour",
             Type::Integer(1..=100_000),
-            "The limit on orders. A fifth is reserved for renewals.",
+            "The limit on orders. A renewal that is due does not count. \
+             A fifth is reserved for early or failed renewals.",
         )
         .or(100),
         crate::managed::offers_field(),
