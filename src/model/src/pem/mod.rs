@@ -83,7 +83,10 @@ pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
     Ok(certificates)
 }
 
-/// Returns the decoded content of each block with this label, which rustls must know.
+/// The label of a public key in PKCS#1.
+pub(crate) const RSA_PUBLIC_KEY: &str = "RSA PUBLIC KEY";
+
+/// Returns the decoded content of each block with this label, which is [`RSA_PUBLIC_KEY`] or one that rustls knows.
 pub(crate) fn blocks(text: &[u8], label: &str) -> Result<Vec<Vec<u8>>, PemError> {
     let mut found = Vec::new();
     let text = utf8(text);
@@ -171,8 +174,9 @@ impl Block<'_> {
             return Err(PemError { line, problem });
         }
         // Rebuild the block in the exact form that rustls expects.
-        let begin = format!("-----BEGIN {}-----\n", self.label);
-        let end = format!("\n-----END {}-----\n", self.label);
+        let label = self.label.replace(RSA_PUBLIC_KEY, "PUBLIC KEY");
+        let begin = format!("-----BEGIN {label}-----\n");
+        let end = format!("\n-----END {label}-----\n");
         let mut text = Zeroizing::new(Vec::with_capacity(
             begin.len() + self.body.len() + end.len(),
         ));

@@ -101,6 +101,8 @@ pub struct Field {
     pub is_required: bool,
     /// The feature level that introduced the field, or 0 if the previous release has it.
     pub since: u32,
+    /// The test for the values that the previous release refuses, although it has the field.
+    is_new_value: Option<fn(&Document<'_>) -> bool>,
     /// The values of the sibling field `type` that allow this field. If empty, all values do.
     pub only_for: &'static [&'static str],
     /// The rule for accounts with a scope, which cannot write a field that has none. A reference
@@ -366,6 +368,7 @@ impl Field {
             default: None,
             is_required: false,
             since: 0,
+            is_new_value: None,
             only_for: &[],
             reach: None,
             is_confined: false,
@@ -394,6 +397,14 @@ impl Field {
     /// Sets the feature level that introduced the field.
     pub(super) fn since(self, since: u32) -> Field {
         Field { since, ..self }
+    }
+
+    /// Declares the values that need the feature level of the next release.
+    pub(super) fn with_new_values(self, is_new: fn(&Document<'_>) -> bool) -> Field {
+        Field {
+            is_new_value: Some(is_new),
+            ..self
+        }
     }
 
     /// Sets the rule for accounts with a scope.

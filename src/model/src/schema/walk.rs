@@ -123,7 +123,10 @@ impl<'d> Visit<'_, 'd> {
     }
 
     fn level(&self) -> u32 {
-        self.owner.map_or(0, |(field, _)| field.since)
+        self.owner.map_or(0, |(field, _)| match field.is_new_value {
+            Some(is_new) if is_new(self.value) => crate::limits::LEVEL_OF_0_8,
+            _ => field.since,
+        })
     }
 }
 
@@ -163,7 +166,7 @@ impl Summary {
             targets: Vec::new(),
         };
         for field in spec.all_fields() {
-            if field.since > 0 {
+            if field.since > 0 || field.is_new_value.is_some() {
                 markers.push(field.name);
             }
             match field.ty.element() {

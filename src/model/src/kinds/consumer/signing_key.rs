@@ -2,7 +2,7 @@
 
 use x509_parser::oid_registry::OID_SIG_ED25519;
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo, X509Certificate};
-use x509_parser::public_key::PublicKey;
+use x509_parser::public_key::{PublicKey, RSAPublicKey};
 
 use crate::kinds::policy::parse::jwt::{ENCODINGS, shared_secret};
 use crate::pem;
@@ -76,7 +76,11 @@ pub(super) fn field(entries_max: usize) -> Field {
             "publicKey",
             Type::text(16 * 1024),
             "A public key or a certificate in PEM, instead of `secret`.",
-        ),
+        )
+        .with_new_values(|key| {
+            key.as_str()
+                .is_some_and(|text| text.contains(pem::RSA_PUBLIC_KEY))
+        }),
         Field::new(
             "algorithm",
             Type::choice(&SignatureAlgorithm::NAMES),
@@ -130,52 +134,100 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<SigningK
     })
 }
 
-/// Reads the key in a `PUBLIC KEY` or `CERTIFICATE` block.
+/// Reads the key in a `PUBLIC KEY`, `RSA PUBLIC KEY` or `CERTIFICATE` block.
 fn public_key(text: &str) -> Result<KeyMaterial, String> {
     if text.contains("PRIVATE KEY") {
         return Err("is a private key, which only the consumer may have; use `openssl pkey -pubout -in FILE`".into());
     }
     let blocks = |label| pem::blocks(text.as_bytes(), label).map_err(|error| error.to_string());
-    let [keys, certificates] = [blocks("PUBLIC KEY")?, blocks("CERTIFICATE")?];
-    let info = match (&keys[..], certificates.first()) {
-        ([key], None) => SubjectPublicKeyInfo::from_der(key)
-            .ok()
-            .map(|(_, info)| info),
-        ([], Some(der)) => X509Certificate::from_der(der)
-            .ok()
-            .map(|(_, parsed)| parsed.tbs_certificate.subject_pki),
-        _ => None,
-    };
-    let info = info.ok_or(
-        "must have one block `BEGIN PUBLIC KEY`, as `openssl pkey -pubout -in FILE` prints it",
-    )?;
-    let unpadded =
-        |number: &[u8]| Vec::from_iter(number.iter().copied().skip_while(|byte| *byte == 0));
-    let curve = info
-        .algorithm
-        .parameters
-        .as_ref()
-        .and_then(|parameters| parameters.as_oid().ok());
-    let bytes = info.subject_public_key.data.to_vec();
-    match (
-        info.parsed(),
-        curve.map(|curve| curve.to_id_string()).as_deref(),
-        bytes.len(),
-    ) {
-        (Ok(PublicKey::RSA(key)), ..) if (256..=1024).contains(&unpadded(key.modulus).len()) => {
-            Ok(KeyMaterial::Rsa {
-                modulus: unpadded(key.modulus),
-                exponent: unpadded(key.exponent),
-            })
+    let keys = blocks("PUBLIC KEY")?;
+    let rsa_keys = blocks(pem::RSA_PUBLIC_KEY)?;
+    let certificates = blocks("CERTIFICATE")?;
+    let material = match (&keys[..], &rsa_keys[..], certificates.first()) {
+        ([der], [], None) => SubjectPublicKeyInfo::from_der(der).map(|(_, info)| of_info(&info)),
+        ([], [der], None) => RSAPublicKey::from_der(der).map(|(_, key)| of_rsa(&key)),
+        ([], [], Some(der)) => {
+            X509Certificate::from_der(der).map(|(_, parsed)| of_info(parsed.public_key()))
         }
+        _ => {
+            let blocks = "`BEGIN PUBLIC KEY`, `BEGIN RSA PUBLIC KEY` or `BEGIN CERTIFICATE`";
+            return Err(format!("must have one block {blocks}"));
+        }
+    };
+    let material = material.map_err(|_| "has a damaged block; copy the key again")?;
+    material.ok_or_else(|| {
+        "must be an RSA key of 2048 to 8192 bits, or a key on P-256, P-384 or Ed25519".to_owned()
+    })
+}
+
+fn of_info(info: &SubjectPublicKeyInfo<'_>) -> Option<KeyMaterial> {
+    let parameters = info.algorithm.parameters.as_ref();
+    let curve = parameters.and_then(|parameters| Some(parameters.as_oid().ok()?.to_id_string()));
+    let bytes = info.subject_public_key.data.to_vec();
+    match (info.parsed(), curve.as_deref(), bytes.len()) {
+        (Ok(PublicKey::RSA(key)), ..) => of_rsa(&key),
         // These are P-256 and P-384.
         (_, Some("1.2.840.10045.3.1.7"), 65) | (_, Some("1.3.132.0.34"), 97) => {
-            Ok(KeyMaterial::EllipticCurve(bytes))
+            Some(KeyMaterial::EllipticCurve(bytes))
         }
-        (.., 32) if info.algorithm.algorithm == OID_SIG_ED25519 => Ok(KeyMaterial::Ed25519(bytes)),
-        _ => Err(
-            "must be an RSA key of 2048 to 8192 bits, or a key on P-256, P-384 or Ed25519"
-                .to_owned(),
-        ),
+        (.., 32) if info.algorithm.algorithm == OID_SIG_ED25519 => {
+            Some(KeyMaterial::Ed25519(bytes))
+        }
+        _ => None,
+    }
+}
+
+fn of_rsa(key: &RSAPublicKey<'_>) -> Option<KeyMaterial> {
+    let unpadded =
+        |number: &[u8]| Vec::from_iter(number.iter().copied().skip_while(|byte| *byte == 0));
+    let modulus = unpadded(key.modulus);
+    let exponent = unpadded(key.exponent);
+    let has_usable_size = (256..=1024).contains(&modulus.len());
+    has_usable_size.then_some(KeyMaterial::Rsa { modulus, exponent })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::Kind;
+    use crate::limits::LEVEL_OF_0_8;
+    use crate::schema::walk::feature_level;
+
+    /// One key, as `openssl rsa` prints it with `-pubout` and with `-RSAPublicKey_out`.
+    const FORMS: [&str; 2] = [
+        "\
+-----BEGIN PUBLIC KEY-----
+MIIBIjANBgkqhkiG9w0BAQEFAAOCAQ8AMIIBCgKCAQEArDIlePMvFeAEqtORzfWI
+FETD3jdfjCyahO9kvKvF6tPAy/Jk86/WlMKDfdB9kN6N2Of3Q4oyvNrL/g4mhfkE
+tm2ougqhPb340x9TbYdYEgsavDPINlqANtLhiNxQG9pj5wF+Ke8Bmraxmw94ZFuK
+8b1XN2Wj7b+5W3WULZpJ1R4Rua69ulozpjFrpGVL/hUwgsbdZqgyCrDXbhLRGiuN
+QDrj2QAM4Bsde+cZmu6cybRW2S/RmOdWb9/34q39u+Ub26Gph2SRM9DVBSQzGb21
+8PyPEibmAFwHpW2LOpKgxNGxmb+k2q2dZhHwmHmq+hBiVax3XNebFghBA42s7+qU
+kQIDAQAB
+-----END PUBLIC KEY-----
+",
+        "\
+-----BEGIN RSA PUBLIC KEY-----
+MIIBCgKCAQEArDIlePMvFeAEqtORzfWIFETD3jdfjCyahO9kvKvF6tPAy/Jk86/W
+lMKDfdB9kN6N2Of3Q4oyvNrL/g4mhfkEtm2ougqhPb340x9TbYdYEgsavDPINlqA
+NtLhiNxQG9pj5wF+Ke8Bmraxmw94ZFuK8b1XN2Wj7b+5W3WULZpJ1R4Rua69uloz
+pjFrpGVL/hUwgsbdZqgyCrDXbhLRGiuNQDrj2QAM4Bsde+cZmu6cybRW2S/RmOdW
+b9/34q39u+Ub26Gph2SRM9DVBSQzGb218PyPEibmAFwHpW2LOpKgxNGxmb+k2q2d
+ZhHwmHmq+hBiVax3XNebFghBA42s7+qUkQIDAQAB
+-----END RSA PUBLIC KEY-----
+",
+    ];
+
+    #[test]
+    fn a_key_in_pkcs1_is_accepted_once_all_members_can_read_it() {
+        let [usual, pkcs1] = FORMS.map(|text| public_key(text).unwrap());
+        assert_eq!(usual, pkcs1);
+        let needs_raise = FORMS.map(|text| {
+            let spec = json!({"signingKeys": [{"issuer": "a", "publicKey": text}]});
+            feature_level(Kind::Consumer, spec.to_string().as_bytes()) == LEVEL_OF_0_8
+        });
+        assert_eq!(needs_raise, [false, true]);
     }
 }
