@@ -243,7 +243,7 @@ async fn a_flow_ends_with_its_responses_or_its_idle_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_flows_displace_only_those_that_are_not_established() {
+async fn a_flood_of_new_flows_displaces_only_those_that_are_not_established() {
     let echo = Echo::start().await;
     let limits = format!("{LOOPBACK}\nconnections_max = 64\nconnections_per_address_max = 32");
     let site = Site::start(&limits, json!({}), &[echo.address]).await;
@@ -279,6 +279,55 @@ async fn new_flows_displace_only_those_that_are_not_established() {
         ],
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_busiest_network_loses_its_established_flows_to_new_clients() {
+    let echo = Echo::start().await;
+    let limits = format!("{LOOPBACK}\nconnections_max = 128\nconnections_per_address_max = 64");
+    let site = Site::start(&limits, json!({}), &[echo.address]).await;
+    let establish = async |from: String| {
+        let client = Client::new(&from, site.address).await;
+        client.flow().await;
+        (client.flow().await, client)
+    };
+    let (flow, talker) = establish("127.0.0.1".to_owned()).await;
+    let mut kept = Vec::new();
+    let busy = (0..127).map(|number| format!("127.0.2.{}", 1 + number % 4));
+    for from in busy.chain((1..=20).map(|number| format!("127.0.3.{number}"))) {
+        kept.push(establish(from).await);
+    }
+    site.counts(r#"result="displaced""#, 20).await;
+    assert_eq!(talker.flow().await, flow);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_responses_the_datagrams_of_one_port_are_spread() {
+    let mut collectors = Vec::new();
+    for _ in 0..4 {
+        collectors.push(UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    }
+    let addresses = Vec::from_iter(collectors.iter().map(|it| it.local_addr().unwrap()));
+    let site = Site::start(LOOPBACK, json!({"responses": 0}), &addresses).await;
+    let relay = site.client().await;
+    for _ in 0..100 {
+        relay.send(b"a line").await;
+    }
+    for collector in &collectors {
+        for _ in 0..25 {
+            let mut line = [0; 9];
+            let received = tokio::time::timeout(WAIT_TIMEOUT, collector.recv(&mut line));
+            assert_eq!(received.await.unwrap().unwrap(), 6);
+        }
+    }
+    site.counts("raftgate_streams_active", 4).await;
+
+    let stored = udp_route(&["udp"], json!({"responses": 0})).to_string();
+    let kind = raftgate_model::Kind::UdpRoute;
+    assert_eq!(
+        raftgate_model::schema::walk::feature_level(kind, stored.as_bytes()),
+        raftgate_model::limits::LEVEL_OF_0_8
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -65,12 +65,16 @@ pub(super) static UDP_KIND: KindInfo = KindInfo {
 fn flow_fields() -> Vec<Field> {
     let timeout = "The time without a datagram in either direction after which a flow ends.";
     let responses = "The number of responses to each of the client's datagrams. A flow ends once all have arrived. \
-                     Set it to 1 for DNS, and omit it for syslog.";
+                     Set it to 1 for DNS. With 0, as for syslog, each datagram goes to the next endpoint.";
     vec![
         Field::new("idleTimeout", Type::duration("1s", "24h"), timeout)
             .harmless()
             .or("60s"),
-        Field::new("responses", Type::Integer(1..=1_000), responses).harmless(),
+        Field::new("responses", Type::Integer(0..=1_000), responses)
+            .harmless()
+            .with_new_values(
+                |count| matches!(count, Document::Number(count) if count.as_f64() == Some(0.0)),
+            ),
     ]
 }
 

@@ -1,5 +1,6 @@
 //! Finds the service of a connection, checks its policies, and connects to an endpoint.
 
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -45,6 +46,7 @@ pub(super) struct AdmittedStream {
 pub(super) async fn admit_client(
     worker: &Worker,
     client: &Client<'_>,
+    preferred: Option<&Name>,
     record: &mut StreamRecord,
     counted: &Use,
 ) -> Result<AdmittedStream, Ending> {
@@ -57,7 +59,7 @@ pub(super) async fn admit_client(
     let matched = matched.ok_or(Ending::NoRoute)?;
     record.note_rule(&matched.rule);
     counted.with(|entry| entry.note_match(&matched));
-    let mut service = choose_service(worker, &matched)?;
+    let mut service = choose_service(worker, &matched, preferred)?;
     record.service = Some(service.id.name.clone());
     let connection = policy::Connection {
         matched: &matched,
@@ -111,7 +113,7 @@ pub(super) async fn connect(
         matched,
         mut service,
         mut admission,
-    } = admit_client(worker, &client, record, &counted).await?;
+    } = admit_client(worker, &client, None, record, &counted).await?;
     let table = Arc::clone(&matched.snapshot);
     let mut turn = None;
     let opened = loop {
@@ -156,28 +158,35 @@ pub(super) async fn connect(
     })
 }
 
-fn choose_service(worker: &Worker, matched: &Matched) -> Result<Arc<Service>, Ending> {
+/// Returns the `preferred` service if the rule has it, and otherwise chooses one by weight.
+pub(super) fn choose_service(
+    worker: &Worker,
+    matched: &Matched,
+    preferred: Option<&Name>,
+) -> Result<Arc<Service>, Ending> {
     let references = &matched.rule.rule.backend_refs;
-    let index = choose(references.iter().map(|it| it.weight), worker.point());
+    let index = references.iter().position(|it| Some(&it.name) == preferred);
+    let index = index.or_else(|| choose(references.iter().map(|it| it.weight), worker.point()));
     let index = index.ok_or_else(|| Ending::NoBackend("no backend has a weight".to_owned()))?;
     let name = &references[index].name;
     let service = matched.snapshot.service(name).cloned();
     service.ok_or_else(|| Ending::NoBackend(format!("service {name} does not exist")))
 }
 
+/// Chooses the endpoint for a client with this address and server name.
 pub(super) fn choose_endpoint(
     worker: &Worker,
     table: &Snapshot,
     service: &Arc<Service>,
-    client: &Client<'_>,
+    (address, host): (IpAddr, &str),
     tried: &[Rc<Endpoint>],
 ) -> Result<Rc<Endpoint>, Ending> {
     let certificate = table.client_certificate(service);
     let certificate = certificate
         .map_err(|name| Ending::NoBackend(format!("certificate {name} cannot be used")))?;
     let key = service.spec.hash_on().map(|variable| match variable {
-        Variable::Host => stable_hash(client.host.as_bytes()),
-        _ => stable_hash(client.address().to_string().as_bytes()),
+        Variable::Host => stable_hash(host.as_bytes()),
+        _ => stable_hash(address.to_string().as_bytes()),
     });
     worker.follow(service, table);
     worker
@@ -207,7 +216,13 @@ async fn open(
     first.extend(&client.early);
     let mut tried = Vec::new();
     loop {
-        let endpoint = choose_endpoint(worker, table, service, client, &tried)?;
+        let endpoint = choose_endpoint(
+            worker,
+            table,
+            service,
+            (client.address(), &client.host),
+            &tried,
+        )?;
         record.note_try(endpoint.address());
         counted.with(|entry| entry.place = Some(Rc::clone(endpoint.place())));
         let in_flight = Upstreams::begin_request(service, &endpoint);

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use raftgate_model::Name;
 use raftgate_model::spec::StreamMode;
 use raftgate_table::{Service, Snapshot};
 use raftgate_upstream::{Admission, Endpoint, InFlight, SendFailure, Upstreams};
@@ -15,6 +16,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::task::{AbortHandle, spawn_local};
 
+use super::crowd::Seat;
 use super::limits::{self, Permits};
 use super::socket::{self, Ends};
 use super::{Port, SWEEP_INTERVAL, loops};
@@ -37,11 +39,22 @@ const QUEUED_MAX: usize = 256;
 /// The datagrams between one client's port and one endpoint.
 pub(super) struct Flow {
     pub(super) ends: Ends,
-    /// The place among the flows that can be displaced, unless the flow is established.
-    pub(super) arrival: Cell<Option<u64>>,
+    lane: Option<Lane>,
+    /// The place in the port's crowd, while the flow is open.
+    seat: Cell<Option<Seat>>,
     task: Cell<Option<AbortHandle>>,
     state: RefCell<State>,
 }
+
+/// The backend of one of the flows among which a client's datagrams are spread.
+pub(super) struct Lane {
+    pub(super) service: Name,
+    /// The [`Endpoint::hash`].
+    pub(super) endpoint: u64,
+}
+
+/// A flow's ends, and the hash of its [`Lane`]'s endpoint.
+pub(super) type Key = (Ends, Option<u64>);
 
 enum State {
     Opening(Vec<Box<[u8]>>),
@@ -55,12 +68,13 @@ struct Open {
     endpoint: Rc<Endpoint>,
     peer: SocketAddr,
     idle_timeout: Duration,
-    /// The route's `responses`.
+    /// The route's `responses`, unless that is 0.
     responses: Option<u32>,
     started: Instant,
     last_datagram: Instant,
     sent: u64,
     received: u64,
+    is_established: bool,
     /// Whether the flow has counted as a success or a failure. Its socket opens even if the endpoint is dead.
     is_judged: bool,
     counted: Use,
@@ -76,7 +90,7 @@ fn memory_of(queue: &[Box<[u8]>]) -> usize {
 
 impl Flow {
     /// Adds a flow and starts its task, unless too many are opening.
-    pub(super) fn begin(port: &Rc<Port>, ends: Ends) -> Option<Rc<Flow>> {
+    pub(super) fn begin(port: &Rc<Port>, ends: Ends, lane: Option<Lane>) -> Option<Rc<Flow>> {
         if port.queued_bytes.get() >= QUEUED_BYTES_MAX {
             port.count_dropped("overflow", 1);
             return None;
@@ -85,15 +99,20 @@ impl Flow {
         let state = RefCell::new(State::Opening(Vec::new()));
         let flow = Rc::new(Flow {
             ends,
-            arrival: Cell::new(None),
+            lane,
+            seat: Cell::new(None),
             task: Cell::new(None),
             state,
         });
-        port.flows.borrow_mut().insert(ends, Rc::clone(&flow));
+        port.flows.borrow_mut().insert(flow.key(), Rc::clone(&flow));
         flow.task.set(Some(
             spawn_local(Rc::clone(&flow).run(Rc::clone(port))).abort_handle(),
         ));
         Some(flow)
+    }
+
+    fn key(&self) -> Key {
+        (self.ends, self.lane.as_ref().map(|lane| lane.endpoint))
     }
 
     async fn run(self: Rc<Self>, port: Rc<Port>) {
@@ -151,7 +170,9 @@ impl Flow {
         };
         open.record = Some(record);
         let socket = Rc::clone(&open.socket);
-        port.displaceable.borrow_mut().insert(self);
+        let network = limits::network_of(self);
+        let seat = port.crowd.borrow_mut().insert(network, Rc::clone(self));
+        self.seat.set(Some(seat));
         if let State::Opening(queue) = self.state.replace(State::Open(open)) {
             port.queued_bytes.update(|bytes| bytes - memory_of(&queue));
             queue.iter().for_each(|datagram| self.send(port, datagram));
@@ -167,12 +188,19 @@ impl Flow {
     ) -> Result<Box<Open>, Ending> {
         let worker = &port.worker;
         let counted = Use::new(worker, None, Kind::Connection);
+        let lane = self.lane.as_ref();
+        let preferred = lane.map(|lane| &lane.service);
         let AdmittedStream {
             matched,
             service,
             admission,
-        } = admit_client(worker, client, record, &counted).await?;
-        let endpoint = choose_endpoint(worker, &matched.snapshot, &service, client, &[])?;
+        } = admit_client(worker, client, preferred, record, &counted).await?;
+        let sender = (client.address(), "");
+        let endpoint =
+            match lane.and_then(|it| worker.upstreams.pinned(&service, None, it.endpoint)) {
+                Some(endpoint) => endpoint,
+                None => choose_endpoint(worker, &matched.snapshot, &service, sender, &[])?,
+            };
         record.note_try(endpoint.address());
         counted.with(|entry| entry.place = Some(Rc::clone(endpoint.place())));
         let permits = limits::admit(port, self)?;
@@ -197,6 +225,7 @@ impl Flow {
         let socket = socket::register(socket).map_err(Ending::Broken)?;
         counted.with(|entry| entry.note_response(Kind::Connection));
         let rule = &matched.rule.rule;
+        let responses = rule.limits.as_ref().and_then(|limits| limits.responses);
         Ok(Box::new(Open {
             socket: Rc::new(socket),
             in_flight: Upstreams::begin_request(&service, &endpoint),
@@ -204,11 +233,12 @@ impl Flow {
             endpoint,
             peer,
             idle_timeout: rule.timeouts().idle.unwrap_or_default(),
-            responses: rule.limits.as_ref().and_then(|limits| limits.responses),
+            responses: responses.filter(|count| *count > 0),
             started: worker.now(),
             last_datagram: worker.now(),
             sent: 0,
             received: 0,
+            is_established: false,
             is_judged: false,
             counted,
             admission,
@@ -232,10 +262,12 @@ impl Flow {
             State::Ended => return port.count_dropped("unreachable", 1),
         };
         open.last_datagram = port.worker.now();
-        if self.arrival.get().is_some()
+        if !open.is_established
             && (open.received > 0 || open.last_datagram >= open.started + ESTABLISHED_AFTER)
+            && let Some(seat) = self.seat.get()
         {
-            port.displaceable.borrow_mut().remove(self);
+            open.is_established = true;
+            port.crowd.borrow_mut().establish(seat);
         }
         match open
             .socket
@@ -304,8 +336,10 @@ impl Flow {
                 }
             }
         }
-        port.flows.borrow_mut().remove(&self.ends);
-        port.displaceable.borrow_mut().remove(self);
+        port.flows.borrow_mut().remove(&self.key());
+        if let Some(seat) = self.seat.take() {
+            port.crowd.borrow_mut().remove(seat);
+        }
     }
 }
 
@@ -354,7 +388,7 @@ impl Open {
 
 /// Ends the flows that are idle or drained, or whose endpoint or last route has left.
 pub(super) fn sweep(port: &Port) {
-    port.displaceable.borrow_mut().is_reported = false;
+    port.is_limit_reported.set(false);
     let (worker, listener) = (&port.worker, port.slot.listener());
     let table = worker.live.load();
     let has_route = listener

@@ -1,9 +1,8 @@
 //! Bounds the flows of an address, a listener and the node.
 //!
 //! A sender's address can be forged, so refusing new flows at a limit would let a flood lock everybody out. A new flow
-//! displaces the oldest one that is not yet established instead.
+//! displaces another instead, which [`Crowd`](super::crowd::Crowd) chooses.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -39,55 +38,15 @@ impl Drop for Permits {
     }
 }
 
-/// The flows of one socket that a new flow may displace, by the order of their arrival.
-#[derive(Default)]
-pub(super) struct Displaceable {
-    all: BTreeMap<u64, Rc<Flow>>,
-    by_network: BTreeSet<(IpAddr, u64)>,
-    arrivals: u64,
-    /// Whether `status` has learned of a limit since the last sweep.
-    pub(super) is_reported: bool,
-}
-
-fn network_of(flow: &Flow) -> IpAddr {
+pub(super) fn network_of(flow: &Flow) -> IpAddr {
     client_network(flow.ends.client.ip().to_canonical())
-}
-
-impl Displaceable {
-    pub(super) fn insert(&mut self, flow: &Rc<Flow>) {
-        self.arrivals += 1;
-        flow.arrival.set(Some(self.arrivals));
-        self.all.insert(self.arrivals, Rc::clone(flow));
-        self.by_network.insert((network_of(flow), self.arrivals));
-    }
-
-    pub(super) fn remove(&mut self, flow: &Flow) {
-        if let Some(arrival) = flow.arrival.take() {
-            self.all.remove(&arrival);
-            self.by_network.remove(&(network_of(flow), arrival));
-        }
-    }
-
-    fn oldest(&self, network: Option<IpAddr>) -> Option<Rc<Flow>> {
-        let arrival = match network {
-            Some(network) => {
-                &self
-                    .by_network
-                    .range((network, 0)..=(network, u64::MAX))
-                    .next()?
-                    .1
-            }
-            None => self.all.keys().next()?,
-        };
-        self.all.get(arrival).cloned()
-    }
 }
 
 /// Counts a new flow, and displaces others if that is necessary and allowed.
 pub(super) fn admit(port: &Rc<Port>, flow: &Flow) -> Result<Permits, Ending> {
     let node = &port.worker.udp.count;
     loop {
-        let (limit, crowded, network) = match port
+        let (limit, crowded, is_own_limit) = match port
             .slot
             .listener()
             .admit(flow.ends.client.ip().to_canonical())
@@ -107,31 +66,35 @@ pub(super) fn admit(port: &Rc<Port>, flow: &Flow) -> Result<Permits, Ending> {
                     .udp
                     .open()
                     .into_iter()
-                    .max_by_key(|own| own.displaceable.borrow().all.len());
+                    .max_by_key(|own| own.crowd.borrow().count());
                 (
                     "the node's limit on open files or its range of local ports",
                     crowded,
-                    None,
+                    false,
                 )
             }
-            Err("per_address") => (
-                "its `connectionsPerAddressMax`",
-                None,
-                Some(network_of(flow)),
-            ),
-            Err(_) => ("its `connectionsMax`", None, None),
+            Err("per_address") => ("its `connectionsPerAddressMax`", None, true),
+            Err(_) => ("its `connectionsMax`", None, false),
         };
         report(port, limit);
         let crowded = crowded.as_ref().unwrap_or(port);
-        let oldest = crowded.displaceable.borrow().oldest(network);
-        oldest
+        let displaced = if is_own_limit {
+            crowded.crowd.borrow().oldest_new(network_of(flow)).cloned()
+        } else {
+            crowded
+                .crowd
+                .borrow()
+                .displaced_by(network_of(flow))
+                .cloned()
+        };
+        displaced
             .ok_or(Ending::Limited)?
             .end(crowded, Ending::Displaced);
     }
 }
 
 fn report(port: &Port, limit: &str) {
-    if !std::mem::replace(&mut port.displaceable.borrow_mut().is_reported, true)
+    if !port.is_limit_reported.replace(true)
         && let Ok(name) = Name::new(&port.slot.listener().options.name.to_ascii_lowercase())
     {
         port.worker

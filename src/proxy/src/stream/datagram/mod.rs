@@ -5,15 +5,18 @@
 //! ```
 //!
 //! The kernel gives all datagrams of a client to one socket, so a flow belongs to one worker. A datagram is queued
-//! only while its flow opens. One that cannot be sent is dropped and counted, as a router would.
+//! only while its flow opens. One that cannot be sent is dropped and counted, as a router would. With `responses: 0`, a
+//! client's port has one flow for each endpoint, and each datagram is balanced among them.
 //!
 //! | module | purpose |
 //! |---|---|
 //! | `socket` | the system calls of a listener's sockets |
 //! | `flow` | the life of one flow |
 //! | `loops` | recognises an endpoint that is one of the gateway's listeners |
-//! | `limits` | the counts of flows, and the choice of the flow that a new one displaces |
+//! | `limits` | the counts of flows |
+//! | `crowd` | the choice of the flow that a new one displaces |
 
+mod crowd;
 mod flow;
 pub(crate) mod limits;
 mod loops;
@@ -35,9 +38,11 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use self::flow::Flow;
-use self::limits::{Displaceable, NodeCount};
+use self::crowd::Crowd;
+use self::flow::{Flow, Key, Lane};
+use self::limits::NodeCount;
 use self::socket::{Buffer, Ends};
+use super::connect::{choose_endpoint, choose_service};
 use super::record::Ending;
 use crate::listener::slot::ListenerSlot;
 use crate::worker::{DRAIN_GRACE, TICK, Worker};
@@ -81,8 +86,10 @@ struct Port {
     slot: Rc<ListenerSlot>,
     address: SocketAddr,
     socket: AsyncFd<UdpSocket>,
-    flows: RefCell<HashMap<Ends, Rc<Flow>>>,
-    displaceable: RefCell<Displaceable>,
+    flows: RefCell<HashMap<Key, Rc<Flow>>>,
+    crowd: RefCell<Crowd<Rc<Flow>>>,
+    /// Whether `status` has learned of a limit since the last sweep.
+    is_limit_reported: Cell<bool>,
     /// The memory of the flows that are opening, with their datagrams.
     queued_bytes: Cell<usize>,
 }
@@ -103,7 +110,8 @@ pub(crate) fn serve(
             address: listener.address,
             socket: socket::register(socket).inspect_err(report).ok()?,
             flows: RefCell::default(),
-            displaceable: RefCell::default(),
+            crowd: RefCell::default(),
+            is_limit_reported: Cell::new(false),
             queued_bytes: Cell::new(0),
         }))
     };
@@ -155,6 +163,32 @@ impl Port {
         self.worker.udp.buffer.get_or_init(RefCell::default)
     }
 
+    /// Returns the flow for a datagram, and begins it if necessary.
+    fn flow_for(self: &Rc<Self>, ends: Ends) -> Option<Rc<Flow>> {
+        let known = |endpoint| self.flows.borrow().get(&(ends, endpoint)).cloned();
+        known(None).or_else(|| {
+            let lane = self.next_lane(ends);
+            let of_lane = lane.as_ref().and_then(|lane| known(Some(lane.endpoint)));
+            of_lane.or_else(|| Flow::begin(self, ends, lane))
+        })
+    }
+
+    /// Balances one datagram, if its rule expects no responses.
+    fn next_lane(&self, ends: Ends) -> Option<Lane> {
+        let table = self.worker.live.load();
+        let (matched, _) = table.find_stream(self.slot.listener().roles.first()?, "")?;
+        if matched.rule.rule.limits.as_ref()?.responses != Some(0) {
+            return None;
+        }
+        let service = choose_service(&self.worker, &matched, None).ok()?;
+        let client = (ends.client.ip().to_canonical(), "");
+        let endpoint = choose_endpoint(&self.worker, &table, &service, client, &[]).ok()?;
+        Some(Lane {
+            service: service.id.name.clone(),
+            endpoint: endpoint.hash(),
+        })
+    }
+
     async fn receive_all(self: &Rc<Self>) {
         // An inherited socket has the count of the old process.
         let mut overflows = None;
@@ -162,8 +196,7 @@ impl Port {
             let receive = |socket: &UdpSocket| {
                 let mut buffer = self.buffer().borrow_mut();
                 let received = socket::receive(socket, &mut buffer)?;
-                let known = self.flows.borrow().get(&received.ends).cloned();
-                if let Some(flow) = known.or_else(|| Flow::begin(self, received.ends)) {
+                if let Some(flow) = self.flow_for(received.ends) {
                     flow.send(self, &buffer.bytes[..received.length]);
                 }
                 Ok(received.overflows)
