@@ -2,11 +2,15 @@
 
 /// The maximum number of headers in a request. The same limit applies separately to trailers.
 pub const FIELDS_MAX: usize = 100;
-/// The maximum size of a request target in bytes.
-pub const TARGET_BYTES_MAX: usize = 8 * 1024;
+
+/// Returns the maximum size of a request target, if the headers may have `head_bytes_max`. It leaves room for the
+/// rest of the request line, and stays below hyper's limit.
+pub fn target_bytes_max(head_bytes_max: usize) -> usize {
+    head_bytes_max.min(64 * 1024).saturating_sub(64)
+}
 
 /// The explanation of a 414 response.
-pub const TARGET_LONG: &str = "the request target is longer than 8 KiB";
+pub const TARGET_LONG: &str = "the request target exceeds the listener's size limit for headers";
 /// The explanation of a 431 response to large headers.
 pub const HEAD_LONG: &str = "the request headers exceed the listener's size limit";
 /// The explanation of a 431 response to many headers.

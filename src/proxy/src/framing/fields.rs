@@ -5,7 +5,7 @@ use http::request;
 use raftgate_upstream::wire::is_malformed;
 
 use super::values::Length;
-use super::{FIELDS_MAX, TARGET_BYTES_MAX};
+use super::{FIELDS_MAX, target_bytes_max};
 use crate::message::framing_error::{self, FramingError};
 
 /// The per-header overhead in bytes that HTTP/2 adds to the length of the name and value (RFC 9113
@@ -29,7 +29,7 @@ pub(in super::super) fn check_head(
     if head
         .uri
         .path_and_query()
-        .is_some_and(|target| target.as_str().len() > TARGET_BYTES_MAX)
+        .is_some_and(|target| target.as_str().len() > target_bytes_max(bytes_max))
     {
         return Err(framing_error::TARGET_LONG);
     }

@@ -7,7 +7,7 @@
 use raftgate_model::path;
 
 use super::values::{Codings, Length};
-use super::{FIELDS_MAX, TARGET_BYTES_MAX, octets};
+use super::{FIELDS_MAX, octets};
 use crate::message::framing_error::{self, FramingError};
 
 /// The length of the longest header name that matters here, `transfer-encoding`.
@@ -124,6 +124,7 @@ pub(super) struct Head {
     is_1_0: bool,
     is_trailers: bool,
     target_bytes: usize,
+    target_bytes_max: usize,
     fields: usize,
     hosts: u8,
     length: Length,
@@ -133,7 +134,7 @@ pub(super) struct Head {
 }
 
 impl Head {
-    pub(super) fn new() -> Head {
+    pub(super) fn new(target_bytes_max: usize) -> Head {
         Head {
             place: ParserState::Start,
             known: Known::Other,
@@ -142,6 +143,7 @@ impl Head {
             is_1_0: false,
             is_trailers: false,
             target_bytes: 0,
+            target_bytes_max,
             fields: 0,
             hosts: 0,
             length: Length::Absent,
@@ -259,7 +261,7 @@ impl Head {
         if rest.get(target) == Some(&b'?') {
             target += 1 + octets::query(&rest[target + 1..]);
         }
-        if target >= TARGET_BYTES_MAX || !rest[target..].starts_with(b" HTTP/1.1\r\n") {
+        if target >= self.target_bytes_max || !rest[target..].starts_with(b" HTTP/1.1\r\n") {
             return 0;
         }
         self.place = ParserState::Field;
@@ -348,7 +350,7 @@ impl Head {
     }
 
     fn check_target(&self) -> Result<(), FramingError> {
-        if self.target_bytes > TARGET_BYTES_MAX {
+        if self.target_bytes > self.target_bytes_max {
             Err(framing_error::TARGET_LONG)
         } else {
             Ok(())

@@ -36,7 +36,7 @@ pub(super) use super::message::framing_error::{
 };
 pub(super) use excerpt::Excerpt;
 pub(super) use fields::check_head;
-pub(super) use raftgate_model::head_size::{FIELDS_MAX, TARGET_BYTES_MAX};
+pub(super) use raftgate_model::head_size::{FIELDS_MAX, target_bytes_max};
 
 use chunks::Chunks;
 use head::{Content, Head};
@@ -87,7 +87,7 @@ impl FramingChecker {
     pub fn new(head_bytes_max: usize) -> FramingChecker {
         FramingChecker {
             part: Part::Head,
-            head: Head::new(),
+            head: Head::new(target_bytes_max(head_bytes_max)),
             head_bytes_max,
             room: head_bytes_max,
             heads: 0,

@@ -113,16 +113,11 @@ pub(super) fn requests_refused_by_a_limit_are_counted() {
         (other.outcome(1), refused("head_size")),
         (Outcome::Status(431), 2)
     );
-    let wide = Gateway::to(&backend);
-    let mut other = Wire::open(wide.address);
-    other.send(&get(1, &format!("/{}", "y".repeat(9000))));
-    assert_eq!(other.outcome(1), Outcome::Status(414));
+    let mut other = Wire::open(gateway.address);
+    other.send(&get(1, &format!("/{}", "y".repeat(5000))));
     assert_eq!(
-        wide.metrics
-            .requests_refused
-            .with_label_values(&["target_size"])
-            .get(),
-        1
+        (other.outcome(1), refused("target_size")),
+        (Outcome::Status(414), 1)
     );
     wire.send(&get_with(5, "connection", "close"));
     assert_eq!(wire.outcome(5), Outcome::Reset(1));

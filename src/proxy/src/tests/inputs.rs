@@ -11,7 +11,7 @@ use crate::ListenerOptions;
 
 #[test]
 fn bad_requests_never_reach_a_backend() {
-    let long = format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "x".repeat(9000));
+    let long = format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "x".repeat(65_472));
     let many = format!(
         "GET / HTTP/1.1\r\nHost: a\r\n{}\r\n",
         "X: 1\r\n".repeat(120)
@@ -239,4 +239,23 @@ fn bodies_over_the_limit_are_refused() {
         "{:?}",
         backend.seen()
     );
+}
+
+#[test]
+fn a_target_may_be_almost_as_long_as_the_headers() {
+    let backend = Backend::responding(OK);
+    for (header_bytes_max, longest) in [(4096, 4032), (65_536, 65_472), (1 << 20, 65_472)] {
+        let options = ListenerOptions {
+            header_bytes_max,
+            ..ListenerOptions::default()
+        };
+        let gateway = Gateway::with(options, &backend);
+        for (length, expected) in [(longest, 200), (longest + 1, 414)] {
+            for unit in ["a", "a/", "a&"] {
+                let target = &format!("/{}", unit.repeat(length))[..length];
+                let request = format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n");
+                assert_eq!(status(&gateway.request(&request)), expected, "{length}");
+            }
+        }
+    }
 }

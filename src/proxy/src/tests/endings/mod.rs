@@ -262,7 +262,7 @@ fn documents(
 
 /// Returns the headers of a request, in the form of HTTP/1.1 or HTTP/2.
 fn request(kind: &str, is_http2: bool) -> Vec<u8> {
-    let long = format!("/a.B/C{}", "x".repeat(9000));
+    let long = format!("/a.B/C{}", "x".repeat(65_472));
     let value = "x".repeat(4000);
     let grpc = [
         ("content-type", "application/grpc"),

@@ -225,7 +225,7 @@ fn oversize(
         .map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
     let bytes = method.as_str().len() + target + "  HTTP/1.1\r\n\r\n".len() + lines.sum::<usize>();
     let too_large = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-    if target > head_size::TARGET_BYTES_MAX {
+    if target > head_size::target_bytes_max(bytes_max.unwrap_or(usize::MAX)) {
         Some((StatusCode::URI_TOO_LONG, head_size::TARGET_LONG))
     } else if headers.len() > head_size::FIELDS_MAX {
         Some((too_large, head_size::HEAD_FIELDS))

@@ -188,9 +188,20 @@ fn a_request_beyond_the_size_limits_is_refused() {
         let headers = HeaderMap::from_iter((0..headers).map(header));
         oversize(&Method::GET, &uri, &headers, Some(16_384)).map(|(status, _)| status.as_u16())
     };
-    assert_eq!([status(8192, 100, 1), status(1, 1, 16_359)], [None; 2]);
     assert_eq!(
-        [status(8193, 0, 1), status(1, 101, 1), status(1, 1, 16_360)],
+        [
+            status(9000, 100, 1),
+            status(16_320, 0, 1),
+            status(1, 1, 16_359)
+        ],
+        [None; 3]
+    );
+    assert_eq!(
+        [
+            status(16_321, 0, 1),
+            status(1, 101, 1),
+            status(1, 1, 16_360)
+        ],
         [414, 431, 431].map(Some)
     );
 }
