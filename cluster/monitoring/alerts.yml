@@ -344,6 +344,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} displaces or refuses flows of UDP route {{ $labels.route }}"
           remedy: docs/reference/stream-routes.md#limits-on-flows
+      - alert: RaftgateMemoryLimitReached
+        expr: increase(raftgate_connections_ended_total{reason="memory"}[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} closes connections because it is short of memory"
+          remedy: docs/reference/limits.md#unread-bodies
       - alert: RaftgateExportFailing
         expr: raftgate_exports_failing > 0
         for: 5m

@@ -50,7 +50,7 @@ impl LocalConfig {
     /// Returns the memory for cached responses, in bytes.
     pub fn cache_bytes(&self) -> u64 {
         self.cache_memory
-            .unwrap_or_else(|| raftgate_base::memory::share(4) as u64)
+            .unwrap_or_else(|| raftgate_base::memory::share(8) as u64)
     }
 
     /// Returns the description of the private path that `root` overlaps now. A root may be a link that

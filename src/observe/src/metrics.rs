@@ -154,8 +154,8 @@ families! {
     /// Times that new connections had to wait because a listener had reached `connections_max`.
     connections_held_back: Counter = "raftgate_connections_held_back_total";
     /// Client connections and HTTP/2 streams closed because of a limit or a protocol error.
-    /// `reason` is header_read_timeout, idle_timeout, stream_idle_timeout, revoked, endpoint_drained, or the HTTP/2
-    /// error code of GOAWAY: enhance_your_calm (flood), compression_error, flow_control_error,
+    /// `reason` is header_read_timeout, idle_timeout, stream_idle_timeout, revoked, endpoint_drained, memory, or the
+    /// HTTP/2 error code of GOAWAY: enhance_your_calm (flood), compression_error, flow_control_error,
     /// frame_size_error, protocol_error, stream_closed, internal_error, other.
     connections_ended: CounterVec = "raftgate_connections_ended_total" ["reason"];
     /// HTTP/2 and HTTP/3 streams reset by the gateway, by error code (RFC 9113 §7): refused_stream

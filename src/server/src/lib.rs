@@ -326,6 +326,7 @@ impl Server {
             membership: self.node.membership_lease(),
             shapes: Arc::clone(&self.shapes),
             records: Arc::clone(&self.records),
+            memory: Arc::new(raftgate_base::memory::Memory::of_process()),
             quic_key_file: Some(self.config.data_dir.join("quic-key")),
             workers: self.config.workers,
         };

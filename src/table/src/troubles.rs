@@ -29,6 +29,8 @@ pub enum Event {
     Introspection,
     /// A UDP listener, whose name replaces the service's, has displaced or refused a flow.
     FlowLimit,
+    /// A listener, whose name replaces the service's, has closed a connection or stream to free its memory.
+    MemoryLimit,
     /// A listener, whose name replaces the service's, has refused a peer that may not send PROXY headers.
     RefusedSender,
     /// A request is open only because its client is slow.
@@ -45,6 +47,7 @@ impl Event {
             | Event::Unbuffered
             | Event::ShareUsedUp
             | Event::Introspection
+            | Event::MemoryLimit
             | Event::FlowLimit => 60,
             Event::RefusedSender | Event::QueuedBehindSlowClient => 600,
         })

@@ -49,10 +49,11 @@ pub mod wire;
 
 pub use self::addresses::EndpointId;
 pub use self::body::body_copy::{BodyCopy, CopyWatch};
-pub use self::body::budget::{Budgets, Payer, Shortage};
+pub use self::body::budget::{Budgets, Payer, Shortage, Turn};
 pub use self::body::client_body::{ClientBody, ClientBodyError, GoAhead, Remainder, StreamBody};
 pub use self::body::replay::{Keep, Replay};
 pub use self::body::store::{Cursor, Store};
+pub use self::body::window::Window;
 pub use self::endpoint::connection::Connection;
 pub use self::endpoint::logins::{Logins, logs_connection_in};
 pub use self::endpoint::response_body::UpstreamBody;

@@ -64,6 +64,7 @@ const CASES = {
   QuotaFull: [['raftgate_quotas_full', '0+0x20', '1+0x20']],
   BufferingSkipped: [['raftgate_buffering_skipped_total{reason="disk"}', '0+0x20', '0+1x20']],
   FlowLimitReached: [['raftgate_streams_total{kind="UDPRoute", route="a", result="displaced"}', '0+0x20', '0+1x20']],
+  MemoryLimitReached: [['raftgate_connections_ended_total{reason="memory"}', '0+0x20', '0+1x20']],
   ExportFailing: [['raftgate_exports_failing', '0+0x20', '1+0x20']],
   RevocationListOutdated: [['raftgate_revocation_lists_outdated', '0+0x20', '1+0x20']],
   IssuerFailing: [['raftgate_issuers_failing', '0+0x20', '1+0x20']],

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
 use parking_lot::{Mutex, MutexGuard};
+use raftgate_base::memory;
 use tokio::time::Instant;
 
 use super::problem::Problem;
 
-/// The size of the backlog from which large reads are refused. Teams get three quarters of it.
-const BUDGET_BYTES: usize = 48 * 1024 * 1024;
-/// The size of the backlog from which even recent responses are aborted.
-const BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The size of the backlog from which even recent responses are aborted. From three quarters of it, large reads are
+/// refused. Teams get three quarters of that.
+static BYTES_MAX: LazyLock<usize> = LazyLock::new(|| memory::at_most(64 << 20, 16) as usize);
 /// The size up to which a response is never refused, so that `status` keeps working.
 const SMALL_BYTES: u64 = 256 * 1024;
 const COPY_BYTES: usize = 16 * 1024;
@@ -57,7 +57,7 @@ impl Frames {
     }
 
     fn insert(&mut self, data: Bytes) -> u64 {
-        self.shrink(BYTES_MAX, Duration::ZERO);
+        self.shrink(*BYTES_MAX, Duration::ZERO);
         self.byte_count += data.len();
         self.last_number += 1;
         self.waiting
@@ -85,11 +85,8 @@ impl Backlog {
         if size.is_some_and(|size| size <= COPY_BYTES as u64) {
             return response;
         }
-        let limit = if is_of_team {
-            BUDGET_BYTES / 4 * 3
-        } else {
-            BUDGET_BYTES
-        };
+        let budget = *BYTES_MAX / 4 * 3;
+        let limit = if is_of_team { budget / 4 * 3 } else { budget };
         if size > Some(SMALL_BYTES) && !is_write && !self.frames().shrink(limit, READ_TIME) {
             let detail = "this node has no memory left for large responses, because other clients \
                           have not read theirs; retry in 5 seconds";
@@ -179,7 +176,7 @@ mod tests {
             let mut response = backlog.admit(page.clone().into_response(), is_write, is_of_team);
             response.frame().await.unwrap().unwrap();
             accepted.extend(response.status().is_success().then_some(response));
-            assert!(backlog.frames().byte_count <= BYTES_MAX);
+            assert!(backlog.frames().byte_count <= *BYTES_MAX);
         }
         accepted
     }

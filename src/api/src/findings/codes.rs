@@ -525,6 +525,10 @@ codes! {
         "Listener {listener:name} has displaced or refused UDP flows in the last minute"
         detail "It has reached {limit}."
         fix "Raise that limit, or end flows sooner with the route's `responses` or `idleTimeout`.";
+    memory_limit(listener, client): Problem("MemoryLimitReached"),
+        "Listener {listener:name} has closed connections or streams in the last minute, because memory was short"
+        detail "The client {client} had the most."
+        fix "Block that client, or give the node more memory.";
     buffering_skipped(service, cause): Problem("BufferingSkipped"),
         "Bodies of service {service:name} were streamed instead of buffered in the last minute" detail "{cause}."
         fix "Give the node's `[buffers]` more room, or a writable `dir` with more space.";

@@ -9,6 +9,8 @@ use super::{Downstream, Phase, REST_AFTER};
 
 /// The idle timeout while the listener is full and other clients may be waiting.
 const IDLE_WHILE_FULL: Duration = Duration::from_secs(60);
+/// The idle timeout of a connection with a wide window, while the budget for windows is scarce.
+const IDLE_WITH_WINDOW: Duration = Duration::from_secs(5);
 
 /// Returns the idle timeout for a connection that has been idle for `idle_for`.
 fn idle_limit(
@@ -96,7 +98,10 @@ impl Downstream {
         }) {
             return self.end_for("header_read_timeout");
         }
+        let is_window_needed =
+            self.http2.has_wide_window.get() && self.worker().budgets.are_windows_scarce();
         let limit = match self.phase.get() {
+            Phase::Idle if is_window_needed => options.idle_timeout.min(IDLE_WITH_WINDOW),
             Phase::Idle => idle_limit(options.idle_timeout, inactive_for, || {
                 self.listener().is_full()
             }),

@@ -62,6 +62,8 @@ impl<I> Watched<I> {
 
     fn note_written<'b>(&mut self, mut count: usize, slices: impl IntoIterator<Item = &'b [u8]>) {
         self.connection.note_write();
+        let unsent = &self.connection.unsent_bytes;
+        unsent.update(|bytes| bytes.saturating_sub(count as u64));
         let Some(frames) = &mut self.frames else {
             return;
         };

@@ -9,7 +9,8 @@
 //! others are active, so each stream has its own [`Downstream`] in addition to the socket's,
 //! and body frames count as activity. The worker's tick calls
 //! [`Downstream::check_deadlines`], so no per-request timer is needed. `min_rate` enforces a
-//! minimum transfer rate if the listener has one.
+//! minimum transfer rate if the listener has one. `window` and `shedding` keep the buffers of all
+//! connections within the node's memory.
 //!
 //! An HTTP/1.1 connection that is idle for half a second *rests*, meaning that it releases hyper's
 //! buffers until the next byte arrives (see `http1`).
@@ -29,9 +30,13 @@ mod peer;
 mod pending;
 mod registration;
 pub(super) mod revocation;
+pub(super) mod shedding;
 mod streams;
+#[cfg(test)]
+mod tests;
 pub(super) mod tunnel;
 mod websocket;
+mod window;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::future::{Future, poll_fn};
@@ -96,6 +101,8 @@ pub(super) struct Downstream {
     is_stalled: Cell<bool>,
     is_closed: Cell<bool>,
     exchanges_ended: Cell<u64>,
+    /// The bytes of response bodies that a TCP connection has queued, but not written.
+    unsent_bytes: Cell<u64>,
     waker: RefCell<Option<Waker>>,
     /// The rate check, if the listener sets a minimum rate.
     min_rate: Option<Box<MinRate>>,
@@ -130,6 +137,8 @@ struct Http2State {
     block_since: Cell<Option<Instant>>,
     /// Whether the connection is shutting down with GOAWAY.
     is_leaving: Cell<bool>,
+    /// Whether the connection has a part of the node's budget for windows.
+    has_wide_window: Cell<bool>,
 }
 
 /// The state of the exchange that a connection or stream is serving.
@@ -174,6 +183,7 @@ impl Downstream {
             is_stalled: Cell::new(false),
             is_closed: Cell::new(false),
             exchanges_ended: Cell::new(0),
+            unsent_bytes: Cell::new(0),
             waker: RefCell::new(None),
             logins: OnceCell::new(),
             http1: Http1State {
@@ -354,6 +364,11 @@ impl Downstream {
         if let Some(min_rate) = &self.min_rate {
             min_rate.note_response_chunk(bytes);
         }
+        if self.protocol.get() != Protocol::Http3 {
+            let socket = self.parent.as_deref().unwrap_or(self);
+            socket.unsent_bytes.update(|unsent| unsent + bytes as u64);
+        }
+        self.worker().note_buffered(bytes as u64);
     }
 
     /// Records that the client has read all available response data.
@@ -543,45 +558,5 @@ pub(super) async fn serve<I>(
     let has_tried = connection.secured().is_some() || connection.http1.messages_begun.get() > 0;
     if connection.peer.is_new.get() && has_tried && !connection.is_ending() {
         connection.note_use(false);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use http::Request;
-    use tokio::net::TcpStream;
-
-    use super::super::exchange;
-    use super::*;
-    use raftgate_upstream::ClientBody;
-
-    /// Returns the size of a function's return type.
-    fn size<A, B, C, D, E, R>(_function: impl FnOnce(A, B, C, D, E) -> R) -> usize {
-        size_of::<R>()
-    }
-
-    fn size_of_exchange<R>(
-        _function: impl FnOnce(Rc<Downstream>, Request<ClientBody>) -> R,
-    ) -> usize {
-        size_of::<R>()
-    }
-
-    fn size_of_secured<A, B, C, D, R>(_function: impl FnOnce(A, B, C, D) -> R) -> usize {
-        size_of::<R>()
-    }
-
-    #[test]
-    fn a_connection_at_rest_is_small() {
-        let task = size(serve::<TcpStream>);
-        let exchange = size_of_exchange(exchange::serve);
-        let own = size_of::<Downstream>();
-        assert!(
-            task + own <= 1536,
-            "the task has {task} bytes and the connection {own}"
-        );
-        let secured = size_of_secured(crate::tls::serve);
-        assert!(secured <= 2560, "{secured} bytes of a task with TLS");
-        // A connection that is not resting keeps this memory between requests.
-        assert!(exchange <= 5 * 1024, "{exchange} bytes of an exchange");
     }
 }

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use super::Downstream;
+use super::shedding::STALLED_BYTES;
 
 /// A guard that unregisters a connection or stream from the worker's tick, regardless of how its
 /// task ends.
@@ -14,6 +15,7 @@ pub(super) struct Registration {
 
 impl Registration {
     pub(super) fn new(connection: &Rc<Downstream>) -> Registration {
+        connection.worker().note_buffered(STALLED_BYTES);
         Registration {
             id: connection.worker().connections.add(Rc::clone(connection)),
             connection: Rc::clone(connection),

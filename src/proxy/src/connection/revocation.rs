@@ -26,6 +26,8 @@ pub(crate) enum Cause {
     Forced,
     /// It has outlasted its listener's drain.
     Outlasted,
+    /// The node needs the memory of its buffers.
+    Memory,
 }
 
 impl Cause {
@@ -36,6 +38,7 @@ impl Cause {
             Cause::Drained => "the endpoint is being replaced",
             Cause::Forced => "the endpoint was drained by force",
             Cause::Outlasted => "the listener closed, and its drain_timeout passed",
+            Cause::Memory => "the node was short of memory",
         }
     }
 }
@@ -76,6 +79,7 @@ impl Downstream {
         match cause {
             Cause::Revoked => self.count_end("revoked"),
             Cause::Drained | Cause::Forced => self.count_end("endpoint_drained"),
+            Cause::Memory => self.count_end("memory"),
             Cause::Outlasted => {}
         }
         self.exchange.standing.set(Standing::Ending(cause));

@@ -12,16 +12,18 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use http::header::EXPECT;
 use http_body::Body as _;
 use raftgate_base::time;
 use raftgate_model::spec::Subject;
-use raftgate_table::body::{BodyRefusal, WantedFields};
+use raftgate_table::body::{BodyFormat, BodyRefusal, FoundFields, WantedFields};
 use raftgate_table::policy::client_address;
 use raftgate_table::{Matched, Snapshot};
 use raftgate_upstream::wire::Trailers;
 use raftgate_upstream::{BodyError, ClientBody, Payer, RequestBody};
+use tokio::task::spawn_blocking;
 
 use super::admit::Admitted;
 use super::failover::as_received;
@@ -32,6 +34,8 @@ use crate::message::header_set::HeaderSet;
 
 /// The time within which a body must arrive.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The size up to which a worker parses a body itself. That takes it less than half a millisecond.
+const INLINE_BYTES_MAX: usize = 32 * 1024;
 
 impl Exchange<'_> {
     /// Computes the headers that the rules of `table` need, and then finds the rule.
@@ -90,7 +94,7 @@ impl Exchange<'_> {
             return (table, Ok(()));
         };
         let start = time::now();
-        let mut read = self.read_fields(request, &fields, client).await;
+        let mut read = self.read_fields(request, fields, client).await;
         self.record.note_buffered_upload(start);
         // A slow client must not keep the guards of an old table. Further fields need no wait.
         let live = self.connection.worker().live.load();
@@ -98,7 +102,7 @@ impl Exchange<'_> {
         let own = trials.find(|tried| Some(tried.trial.id) == table.trial());
         let table = Arc::clone(own.map_or(&live, |tried| &tried.table));
         if let Some(further) = wanted(&table, request).filter(|_| read.is_ok()) {
-            read = self.read_fields(request, &further, client).await;
+            read = self.read_fields(request, further, client).await;
         }
         (table, read)
     }
@@ -107,41 +111,98 @@ impl Exchange<'_> {
     async fn read_fields(
         &self,
         request: &mut Incoming,
-        wanted: &WantedFields,
+        mut wanted: WantedFields,
         client: Option<IpAddr>,
     ) -> Result<(), ProxyError> {
         let headers = &mut request.head.headers;
-        WantedFields::check_coding(headers).map_err(ProxyError::of_body)?;
+        let format = BodyFormat::of(headers).map_err(ProxyError::of_body)?;
+        let budgets = &self.connection.worker().budgets;
+        wanted.limit_to(budgets.matched_bytes_max());
+        let bytes_max = wanted.bytes_max();
+        let account = Payer::of_client(budgets, client.unwrap_or(self.connection.peer()));
+        // Only the start of a multipart body is read.
+        let declared = Some(request.body.size_hint().lower()).filter(|_| !format.may_be_multipart);
+        if declared.is_some_and(|bytes| bytes > bytes_max) {
+            return Err(ProxyError::of_body(BodyRefusal::TooLarge));
+        }
         // Reading the body sends `100 Continue`, so no backend is asked for it.
         request.present = request.present.without(HeaderSet::EXPECT);
         headers.remove(EXPECT);
-        let budgets = &self.connection.worker().budgets;
-        let bytes_max = wanted.bytes_max().min(budgets.matched_bytes_max());
-        let account = Payer::of_client(budgets, client.unwrap_or(self.connection.peer()));
         let original = std::mem::replace(&mut request.body, ClientBody::Empty);
         // The trailers are filtered when the request is prepared.
-        let body = RequestBody::new(original, || Trailers::OfHead, None).for_matching(account);
+        let body = RequestBody::new(original, || Trailers::OfHead, None);
+        let body = body.for_matching(account.clone());
 
-        let mut is_too_large = false;
-        let mut is_enough = |start: &[u8], length_min| {
-            self.connection.note_progress();
-            let is_multipart = WantedFields::is_multipart(headers, start);
-            is_too_large = !is_multipart && length_min > bytes_max;
-            is_multipart || is_too_large
-        };
-        let reading = poll_fn(|cx| body.poll_buffer_until(cx, &mut is_enough));
-        let deadline = Some(time::now() + TIMEOUT);
-        let result = match within(self.connection, deadline, pin!(reading)).await {
-            Some(Ok(None)) if is_too_large => Err(ProxyError::of_body(BodyRefusal::TooLarge)),
-            Some(Ok(None)) => {
-                body.inspect(|bytes| wanted.read(headers, bytes).map_err(ProxyError::of_body))
+        let reading = async {
+            let mut is_too_large = false;
+            let mut is_enough = |start: &[u8], length_min| {
+                self.connection.note_progress();
+                let is_multipart = format.is_multipart(start);
+                is_too_large = !is_multipart && length_min > bytes_max;
+                is_multipart || is_too_large
+            };
+            match poll_fn(|cx| body.poll_buffer_until(cx, &mut is_enough)).await {
+                Ok(None) if is_too_large => Err(ProxyError::of_body(BodyRefusal::TooLarge)),
+                Ok(None) => find_fields(wanted, format, body.matched_pieces(), &account)
+                    .await
+                    .and_then(|found| found.add_to(headers))
+                    .map_err(ProxyError::of_body),
+                Ok(Some(_)) => Err(ProxyError::no_room_for_body()),
+                Err(BodyError::Broken(error)) => Err(ProxyError::body_unread(&error)),
+                Err(_) => Err(ProxyError::body_broken(None)),
             }
-            Some(Ok(Some(_))) => Err(ProxyError::no_room_for_body()),
-            Some(Err(BodyError::Broken(error))) => Err(ProxyError::body_unread(&error)),
-            Some(Err(_)) => Err(ProxyError::body_broken(None)),
-            None => Err(ProxyError::request_timeout()),
         };
+        let deadline = Some(time::now() + TIMEOUT);
+        let result = within(self.connection, deadline, pin!(reading)).await;
         request.body = as_received(body);
-        result
+        result.unwrap_or_else(|| Err(ProxyError::request_timeout()))
+    }
+}
+
+/// Finds the fields in a body. A long or compressed one is read on another thread, in its client's turn.
+async fn find_fields(
+    wanted: WantedFields,
+    format: BodyFormat,
+    pieces: Vec<Bytes>,
+    account: &Payer,
+) -> Result<FoundFields, BodyRefusal> {
+    if let Some(start) = pieces.first().filter(|start| format.is_multipart(start)) {
+        return wanted.read(format, start);
+    }
+    let length: usize = pieces.iter().map(Bytes::len).sum();
+    let read = move || wanted.read(format, &pieces.concat());
+    if length <= INLINE_BYTES_MAX && !format.is_compressed() {
+        return read();
+    }
+    let turn = account.turn_to_parse().await;
+    let task = spawn_blocking(move || (read(), drop(turn)).0);
+    task.await.unwrap_or(Err(BodyRefusal::Invalid))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use http::HeaderMap;
+    use raftgate_config::Settings;
+    use raftgate_upstream::Budgets;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_worker_parses_only_short_plain_bodies_itself() {
+        let budgets = Arc::new(Budgets::new(Settings::default(), 0));
+        let account = Payer::of_client(&budgets, [10, 0, 0, 1].into());
+        let _turn = account.turn_to_parse().await;
+        for (coding, length, is_inline) in [
+            ("identity", INLINE_BYTES_MAX, true),
+            ("identity", INLINE_BYTES_MAX + 1, false),
+            ("gzip", 20, false),
+        ] {
+            let header = (http::header::CONTENT_ENCODING, coding.parse().unwrap());
+            let format = BodyFormat::of(&HeaderMap::from_iter([header])).unwrap();
+            let pieces = vec![vec![b' '; length].into()];
+            let found = find_fields(WantedFields::default(), format, pieces, &account);
+            assert_eq!(found.now_or_never().is_some(), is_inline, "{length}");
+        }
     }
 }

@@ -44,10 +44,12 @@ use crate::tls::{Secured, SecuredClient};
 use crate::worker::failures::Handshake;
 use crate::worker::{TICK, Worker};
 
-/// The number of a worker's unfinished handshakes from which clients must first prove their address.
-const RETRY_FROM: usize = 256;
-/// The maximum number of a worker's unfinished handshakes. Further clients are refused, and use TCP.
+/// The maximum number of a worker's unfinished handshakes, if there is enough memory. Further clients are refused,
+/// and use TCP. From half as many, clients must first prove their address.
 const HANDSHAKES_MAX: usize = 512;
+const HANDSHAKES_MIN: usize = 16;
+/// The memory that a node needs for each of them. They then use about a sixteenth of it.
+const MEMORY_PER_HANDSHAKE: u64 = 2 * 1024 * 1024;
 
 /// One worker's side of a UDP port.
 struct Acceptor {
@@ -138,11 +140,13 @@ impl Acceptor {
         let established = Rc::strong_count(&self.established) - 1;
         let unfinished = self.endpoint.open_connections().saturating_sub(established);
         let is_proven = incoming.remote_address_validated();
-        if !is_proven && unfinished >= RETRY_FROM {
+        let affordable = self.worker.memory_watch.bytes_per_worker() / MEMORY_PER_HANDSHAKE;
+        let handshakes_max = (affordable as usize).clamp(HANDSHAKES_MIN, HANDSHAKES_MAX);
+        if !is_proven && unfinished >= handshakes_max / 2 {
             // This fails only for a client that has already proven its address.
             return drop(incoming.retry());
         }
-        if unfinished >= HANDSHAKES_MAX {
+        if unfinished >= handshakes_max {
             count_refusal(&self.worker, "handshakes");
             return incoming.refuse();
         }

@@ -23,11 +23,9 @@ const ALPN_HTTP3: &[u8] = b"h3";
 const UNIDIRECTIONAL_STREAMS_MAX: u32 = 8;
 /// The bytes that a client may send ahead on one stream.
 const STREAM_WINDOW_BYTES: u32 = 1536 * 1024;
-/// The bytes that a client may send ahead on all streams, until its first valid request. A new connection
-/// cannot send this much in the round trip that widens the window, so no upload waits.
+/// The bytes that a client may send ahead on all streams, or leave unacknowledged, until the window is widened. A
+/// new connection cannot carry this much in the round trip that widens it, so no transfer waits.
 const FIRST_WINDOW_BYTES: u32 = 128 * 1024;
-/// The maximum number of bytes of responses that a client has not acknowledged.
-const SEND_BUFFER_BYTES: u64 = 2 * 1024 * 1024;
 /// The assumed round-trip time, as in browsers. With quinn's, a lost first packet would cost a second.
 const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(100);
 /// The time by which QUIC's own idle timeout exceeds the listener's, which ends a connection with GOAWAY.
@@ -76,7 +74,7 @@ fn transport(options: &ListenerOptions) -> TransportConfig {
         .max_concurrent_uni_streams(UNIDIRECTIONAL_STREAMS_MAX.into())
         .stream_receive_window(STREAM_WINDOW_BYTES.into())
         .receive_window(FIRST_WINDOW_BYTES.into())
-        .send_window(SEND_BUFFER_BYTES)
+        .send_window(FIRST_WINDOW_BYTES.into())
         .initial_rtt(INITIAL_ROUND_TRIP)
         .max_idle_timeout((options.idle_timeout + IDLE_MARGIN).try_into().ok())
         .datagram_receive_buffer_size(None);

@@ -175,6 +175,7 @@ impl Gateway {
             membership: membership.clone(),
             shapes: Arc::clone(&shapes),
             records: Arc::clone(&records),
+            memory: super::memory::of_test(),
             quic_key_file: None,
             workers,
         };

@@ -42,6 +42,8 @@ mod kept;
 mod limits;
 mod listeners;
 mod login;
+mod matched_bodies;
+mod memory;
 mod mirrors;
 mod nginx_auth;
 mod node;

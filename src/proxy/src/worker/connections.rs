@@ -24,7 +24,7 @@ const OWN_PAGE_BYTES: usize = 1024 * 1024;
 /// The connections and streams that a worker serves.
 #[derive(Debug)]
 pub(crate) struct Connections {
-    pub(super) all: RefCell<HashMap<u64, Rc<Downstream>, foldhash::fast::RandomState>>,
+    pub(crate) all: RefCell<HashMap<u64, Rc<Downstream>, foldhash::fast::RandomState>>,
     next_id: Cell<u64>,
     /// The metric of open sockets.
     sockets: Gauge,

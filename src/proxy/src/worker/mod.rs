@@ -21,10 +21,12 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raftgate_base::membership::MembershipLease;
+use raftgate_base::memory::Memory;
 use raftgate_base::time;
 use raftgate_config::Settings;
 use raftgate_model::Name;
@@ -49,6 +51,7 @@ use super::exchange::prepare::mirror::Mirrors;
 use super::listener::slot::ListenerSlot;
 use super::listener::{Accepting, HandedOver, ListenerOptions, Sockets, accept_all, take_over};
 use crate::cache::store::{SharedStore, Store};
+use crate::connection::shedding::{self, MemoryWatch};
 use crate::quic::{self, ports::Part};
 use crate::stream::datagram::{self, limits::NodeCount};
 
@@ -76,6 +79,7 @@ pub(super) struct Setup {
     pub(super) sinks: RequestSinks,
     pub(super) settings: Settings,
     pub(super) budgets: Arc<Budgets>,
+    pub(super) memory: Arc<Memory>,
     pub(super) membership: MembershipLease,
     pub(super) checks: Arc<Checks>,
     pub(super) renewals: Arc<Renewals>,
@@ -180,8 +184,9 @@ pub(super) struct Worker {
     pub(super) trials: trials::WorkerTrials,
     cache: CacheHandle,
     pub(super) budgets: Arc<Budgets>,
+    pub(super) memory_watch: MemoryWatch,
     /// The size of the bodies in memory for the scripts of each team or policy.
-    script_bytes: RefCell<HashMap<Name, Rc<Cell<usize>>>>,
+    script_bytes: RefCell<HashMap<Name, Arc<AtomicUsize>>>,
     /// The sequence for weighted choices, and the generator of all other random numbers.
     random: RefCell<(Points, fastrand::Rng)>,
     now: Cell<Instant>,
@@ -277,6 +282,7 @@ impl Worker {
                 shared: Arc::clone(&setup.cache),
                 current: RefCell::default(),
             },
+            memory_watch: MemoryWatch::new(Arc::clone(&setup.memory), setup.workers.len()),
             script_bytes: RefCell::default(),
             live: Arc::clone(live),
             upstreams: Upstreams::new(clients, endpoints, metrics.upstream_connects.clone()),
@@ -333,7 +339,7 @@ impl Worker {
         self.scripts.sweep();
         self.script_bytes
             .borrow_mut()
-            .retain(|_, it| Rc::strong_count(it) > 1);
+            .retain(|_, it| Arc::strong_count(it) > 1);
         if self.cache.current.take().is_some() {
             self.metrics
                 .cache_bytes
@@ -342,8 +348,8 @@ impl Worker {
     }
 
     /// Returns the counter of the bodies that are in memory for the scripts of `owner`.
-    pub(super) fn script_bytes(&self, owner: &Name) -> Rc<Cell<usize>> {
-        Rc::clone(
+    pub(super) fn script_bytes(&self, owner: &Name) -> Arc<AtomicUsize> {
+        Arc::clone(
             self.script_bytes
                 .borrow_mut()
                 .entry(owner.clone())
@@ -410,6 +416,7 @@ async fn run_worker(setup: Setup) {
         }
         worker.now.set(time::now());
         worker.connections.tick(worker.now());
+        worker.note_buffered(shedding::TICK_BYTES);
         worker.upstreams.tick();
         let table = worker.live.load();
         worker.upstreams.follow_marks(&table);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftgate_base::limits::Limits;
 use raftgate_base::membership::MembershipLease;
+use raftgate_base::memory::Memory;
 use raftgate_config::Settings;
 use raftgate_observe::{Metrics, RequestSinks};
 use raftgate_table::policy::{Checks, IssuerKeys, LogoutQueue};
@@ -54,6 +55,8 @@ pub struct ProxyOptions {
     pub records: Arc<raftgate_observe::RequestRecords>,
     /// The store for the shapes of requests.
     pub shapes: Arc<Shapes>,
+    /// The memory that the node may use.
+    pub memory: Arc<Memory>,
     /// The file that keeps the node's key for QUIC across restarts.
     pub quic_key_file: Option<PathBuf>,
     /// The number of worker threads. It must equal the number passed to
@@ -111,7 +114,10 @@ impl Proxy {
         let cache = Arc::default();
         let renewals = Arc::default();
         let waiting = Arc::default();
-        let budgets = Arc::new(Budgets::new(options.settings.clone()));
+        let budgets = Arc::new(Budgets::new(
+            options.settings.clone(),
+            options.memory.total(),
+        ));
         let mut udp = UdpPorts::new(workers.len(), options.quic_key_file);
         listeners
             .iter_mut()
@@ -142,6 +148,7 @@ impl Proxy {
                 waiting: Arc::clone(&waiting),
                 flow_count: Arc::clone(&flow_count),
                 budgets: Arc::clone(&budgets),
+                memory: Arc::clone(&options.memory),
                 draining: draining.subscribe(),
                 commands,
                 workers: Arc::clone(&workers),

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::fmt;
 
+use foldhash::{HashMap, HashSet};
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 use super::BodyRefusal;
@@ -13,8 +14,11 @@ const VALUE_BYTES_MAX: usize = 64 * 1024;
 /// A place in the document that a pointer names or passes through.
 #[derive(Default)]
 struct Place {
-    key: String,
-    children: Vec<Place>,
+    children: HashMap<String, Place>,
+    /// The [`folded`] keys of the children.
+    folded_keys: HashSet<String>,
+    /// The size of the longest one.
+    folded_bytes_max: usize,
     /// The text of the string, number or boolean at this place.
     value: Cell<Option<String>>,
     is_seen: Cell<bool>,
@@ -30,13 +34,10 @@ fn keys(pointer: &str) -> impl Iterator<Item = String> {
 impl Place {
     fn at(&mut self, pointer: &str) -> &mut Place {
         keys(pointer).fold(self, |place, key| {
-            let known = place.children.iter().position(|child| child.key == key);
-            let index = known.unwrap_or(place.children.len());
-            place.children.extend(known.is_none().then(|| Place {
-                key,
-                ..Place::default()
-            }));
-            &mut place.children[index]
+            let folded_key = String::from_iter(folded(&key));
+            place.folded_bytes_max = place.folded_bytes_max.max(folded_key.len());
+            place.folded_keys.insert(folded_key);
+            place.children.entry(key).or_default()
         })
     }
 }
@@ -45,9 +46,54 @@ impl Place {
 /// Kelvin sign, and parsers in C end a key at a zero byte. Protobuf accepts `tool_name` for `toolName`, and Go's
 /// second JSON library ignores hyphens too.
 fn folded(key: &str) -> impl Iterator<Item = char> {
+    #[cfg(test)]
+    super::tests::FOLDED_KEYS.set(super::tests::FOLDED_KEYS.get() + 1);
     let letters = key.chars().take_while(|letter| *letter != '\0');
     let letters = letters.filter(|letter| !matches!(letter, '_' | '-'));
-    letters.filter_map(|letter| letter.to_uppercase().next()?.to_lowercase().next())
+    letters.filter_map(|letter| {
+        if letter.is_ascii() {
+            Some(letter.to_ascii_lowercase())
+        } else {
+            letter.to_uppercase().next()?.to_lowercase().next()
+        }
+    })
+}
+
+/// The reader of one key in an object. It finds the key's place, if there is one.
+struct KeyReader<'a, 'b> {
+    object: Reader<'a>,
+    /// The buffer for the folded key.
+    buffer: &'b mut String,
+}
+
+impl<'de, 'a> DeserializeSeed<'de> for KeyReader<'a, '_> {
+    type Value = Option<&'a Place>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_str(self)
+    }
+}
+
+impl<'a> Visitor<'_> for KeyReader<'a, '_> {
+    type Value = Option<&'a Place>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a key")
+    }
+
+    fn visit_str<E: de::Error>(self, key: &str) -> Result<Self::Value, E> {
+        let place = self.object.place;
+        self.buffer.clear();
+        self.buffer
+            .extend(folded(key).take(place.folded_bytes_max + 1));
+        if !place.folded_keys.contains(self.buffer) {
+            return Ok(None);
+        }
+        match place.children.get(key) {
+            None => self.object.refuse(BodyRefusal::Ambiguous),
+            child => Ok(child),
+        }
+    }
 }
 
 /// The reader of the value at one place.
@@ -121,26 +167,21 @@ impl<'de> Visitor<'de> for Reader<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<(), A::Error> {
-        let index_of = |child: &Place| {
-            child
-                .key
-                .parse()
-                .ok()
-                .filter(|index: &u64| index.to_string() == child.key)
+        let index_of = |key: &str| {
+            let index = key.parse().ok();
+            index.filter(|index: &u64| index.to_string() == key)
         };
-        let wanted = Vec::from_iter(
-            self.place
-                .children
-                .iter()
-                .filter_map(|child| Some((index_of(child)?, child))),
-        );
+        let children = self.place.children.iter();
+        let wanted: HashMap<u64, &Place> = children
+            .filter_map(|(key, child)| Some((index_of(key)?, child)))
+            .collect();
         // A backend may read each element as a request of its own, as in a batch of JSON-RPC.
         if wanted.is_empty() && self.is_root {
             return self.refuse(BodyRefusal::Ambiguous);
         }
         for index in 0.. {
-            let element = match wanted.iter().find(|(own, _)| *own == index) {
-                Some((_, place)) => elements.next_element_seed(Reader {
+            let element = match wanted.get(&index) {
+                Some(place) => elements.next_element_seed(Reader {
                     place,
                     is_root: false,
                     ..self
@@ -155,21 +196,16 @@ impl<'de> Visitor<'de> for Reader<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
-        let children = &self.place.children;
-        while let Some(key) = members.next_key::<String>()? {
-            if let Some(place) = children.iter().find(|child| child.key == key) {
-                members.next_value_seed(Reader {
+        let buffer = &mut String::new();
+        let object = self;
+        while let Some(child) = members.next_key_seed(KeyReader { object, buffer })? {
+            match child {
+                Some(place) => members.next_value_seed(Reader {
                     place,
                     is_root: false,
                     ..self
-                })?;
-            } else if children
-                .iter()
-                .any(|child| folded(&child.key).eq(folded(&key)))
-            {
-                return self.refuse(BodyRefusal::Ambiguous);
-            } else {
-                members.next_value::<IgnoredAny>()?;
+                })?,
+                None => members.next_value::<IgnoredAny>().map(drop)?,
             }
         }
         Ok(())

@@ -3,17 +3,19 @@
 //! A backend must never read another value than the gateway has matched. A body that parsers may read in different
 //! ways is therefore refused, whatever its `Content-Type` says.
 
+mod format;
 mod json;
 #[cfg(test)]
 mod tests;
 
 use std::ops::ControlFlow;
 
-use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
-use http::{HeaderMap, HeaderName, StatusCode};
+use foldhash::HashSet;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use percent_encoding::percent_decode;
 use raftgate_model::spec::{RouteMatch, Subject};
 
+pub use self::format::BodyFormat;
 use crate::index::rule::Candidate;
 use crate::{AcceptedRoutes, Matched, RequestView, Snapshot};
 
@@ -27,8 +29,10 @@ pub enum BodyRefusal {
     Invalid,
     /// A needed field occurs twice, or in a form that some parsers read differently.
     Ambiguous,
-    /// The body is compressed.
+    /// The body is compressed in a way that the gateway does not read.
     Compressed,
+    /// The body cannot be decompressed.
+    Damaged,
     /// The body or a needed value exceeds its limit.
     TooLarge,
 }
@@ -37,7 +41,9 @@ impl BodyRefusal {
     /// Returns the status of the response.
     pub fn status(self) -> StatusCode {
         match self {
-            BodyRefusal::Invalid | BodyRefusal::Ambiguous => StatusCode::BAD_REQUEST,
+            BodyRefusal::Invalid | BodyRefusal::Ambiguous | BodyRefusal::Damaged => {
+                StatusCode::BAD_REQUEST
+            }
             BodyRefusal::Compressed => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             BodyRefusal::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         }
@@ -51,8 +57,9 @@ impl BodyRefusal {
                 "a field that selects the route is ambiguous: send it once, in its exact spelling, and not in a batch"
             }
             BodyRefusal::Compressed => {
-                "the request body selects the route, so it must not be compressed"
+                "the request body selects the route, so send it uncompressed, or as JSON with either gzip or zstd"
             }
+            BodyRefusal::Damaged => "the request body does not match its Content-Encoding",
             BodyRefusal::TooLarge => "the request body exceeds the size limit",
         }
     }
@@ -65,6 +72,10 @@ pub struct WantedFields {
     /// The highest limit among the rules that could win.
     bytes_max: u64,
 }
+
+/// The headers that have the values of the [`WantedFields`].
+#[derive(Debug)]
+pub struct FoundFields(Vec<(HeaderName, HeaderValue)>);
 
 impl Snapshot {
     /// Returns true if a rule of this table or of a trial tests the client's address or the body.
@@ -144,110 +155,79 @@ impl WantedFields {
         (!wanted.names.is_empty()).then_some(wanted)
     }
 
-    /// Returns the size of the largest body that may be read.
+    /// Returns the size of the largest body that may be read, before and after its decompression.
     pub fn bytes_max(&self) -> u64 {
         self.bytes_max
     }
 
-    /// Refuses a body that must not be read.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the body is compressed.
-    pub fn check_coding(headers: &HeaderMap) -> Result<(), BodyRefusal> {
-        let mut codings = headers
-            .get_all(CONTENT_ENCODING)
-            .iter()
-            .map(|coding| coding.as_bytes());
-        let is_plain =
-            codings.all(|coding| coding.is_empty() || coding.eq_ignore_ascii_case(b"identity"));
-        if is_plain {
-            Ok(())
-        } else {
-            Err(BodyRefusal::Compressed)
-        }
+    /// Lowers that size to the node's own limit.
+    pub fn limit_to(&mut self, bytes_max: u64) {
+        self.bytes_max = self.bytes_max.min(bytes_max);
     }
 
-    /// Returns true if the `start` of a body shows that it is multipart. The type alone does not, because a backend
-    /// may ignore it.
-    pub fn is_multipart(headers: &HeaderMap, start: &[u8]) -> bool {
-        let has_type =
-            || media_types(headers).any(|media_type| media_type.starts_with("multipart/"));
-        let first = start
-            .iter()
-            .take(64)
-            .find(|byte| !byte.is_ascii_whitespace());
-        first.is_some_and(|byte| *byte == b'-' || byte.is_ascii_alphabetic()) && has_type()
-    }
-
-    /// Adds the headers of the fields. `body` is the whole body, or the start of a multipart one.
+    /// Finds the fields in `sent`, which is the whole body, or the start of a multipart one. The time grows with
+    /// the size of the decompressed body, and not with the number of fields.
     ///
     /// # Errors
     ///
     /// Fails if a backend might read other values.
-    pub fn read(&self, headers: &mut HeaderMap, body: &[u8]) -> Result<(), BodyRefusal> {
+    pub fn read(self, format: BodyFormat, sent: &[u8]) -> Result<FoundFields, BodyRefusal> {
         let pointer = |name| match Subject::of(name) {
             Subject::Field(pointer) => Some(pointer),
             Subject::Header(_) | Subject::Address => None,
         };
         let pointers = Vec::from_iter(self.names.iter().filter_map(pointer));
-        let values = if body.is_empty() || WantedFields::is_multipart(headers, body) {
+        let values = if sent.is_empty() || format.is_multipart(sent) {
             vec![None; pointers.len()]
-        } else if has_other_charset(headers, body) {
-            return Err(BodyRefusal::Invalid);
-        } else if has_form_field(headers, body, &pointers) {
-            return Err(BodyRefusal::Ambiguous);
         } else {
+            let plain = format.decompress(sent, self.bytes_max)?;
+            let body = plain.as_deref().unwrap_or(sent);
+            // A backend may also ignore the coding.
+            let mut readings = plain.as_deref().into_iter().chain([sent]);
+            if !format.reads_as_utf8(body) {
+                return Err(BodyRefusal::Invalid);
+            } else if format.may_be_form && readings.any(|form| has_form_field(form, &pointers)) {
+                return Err(BodyRefusal::Ambiguous);
+            }
             json::values(body, &pointers)?
         };
-        for (name, value) in self.names.iter().zip(values) {
+        let encoded = values.iter().map(|value| Subject::encode(value.as_deref()));
+        Ok(FoundFields(self.names.into_iter().zip(encoded).collect()))
+    }
+}
+
+impl FoundFields {
+    /// Adds the headers to a request.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request has no room for them.
+    pub fn add_to(self, headers: &mut HeaderMap) -> Result<(), BodyRefusal> {
+        for (name, value) in self.0 {
             headers
-                .try_insert(name, Subject::encode(value.as_deref()))
+                .try_insert(name, value)
                 .map_err(|_| BodyRefusal::TooLarge)?;
         }
         Ok(())
     }
 }
 
-fn media_types(headers: &HeaderMap) -> impl Iterator<Item = String> {
-    let values = headers.get_all(CONTENT_TYPE).into_iter();
-    values.map(|value| String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase())
-}
-
 /// Returns true if a backend that reads the JSON as a form would find one of the fields, as in `"&model=large&"`.
-fn has_form_field(headers: &HeaderMap, body: &[u8], pointers: &[String]) -> bool {
-    let is_wanted = |pair: &[u8]| {
-        let name = percent_decode(pair).take_while(|byte| !b"=[".contains(byte));
-        let mut firsts = pointers
-            .iter()
-            .filter_map(|pointer| pointer.split('/').nth(1));
-        firsts.any(|first| {
-            name.clone()
-                .map(|byte| byte.to_ascii_lowercase())
-                .eq(first.bytes().map(|byte| byte.to_ascii_lowercase()))
-        })
-    };
-    media_types(headers).any(|media_type| media_type.contains("x-www-form-urlencoded"))
-        && body
-            .split(|byte| b"&;".contains(byte))
-            .skip(1)
-            .any(is_wanted)
-}
-
-/// Returns true if a backend that follows `charset` would read other text. UTF-7 has its own escapes within ASCII.
-fn has_other_charset(headers: &HeaderMap, body: &[u8]) -> bool {
-    media_types(headers).any(|media_type| {
-        media_type.split("charset").skip(1).any(|rest| {
-            match rest
-                .split(';')
-                .next()
-                .unwrap_or_default()
-                .trim_matches([' ', '\t', '=', '"'])
-            {
-                "utf-8" | "utf8" => false,
-                "us-ascii" | "iso-8859-1" => !body.is_ascii(),
-                _ => true,
-            }
-        })
+fn has_form_field(body: &[u8], pointers: &[String]) -> bool {
+    let firsts = pointers
+        .iter()
+        .filter_map(|pointer| pointer.split('/').nth(1));
+    let wanted: HashSet<_> = firsts
+        .map(|first| first.as_bytes().to_ascii_lowercase())
+        .collect();
+    let longest = wanted.iter().map(Vec::len).max().unwrap_or(0);
+    let mut name = Vec::new();
+    let mut pairs = body.split(|byte| b"&;".contains(byte)).skip(1);
+    pairs.any(|pair| {
+        let decoded = percent_decode(pair).take_while(|byte| !b"=[".contains(byte));
+        name.clear();
+        name.extend(decoded.take(longest + 1));
+        name.make_ascii_lowercase();
+        wanted.contains(&name)
     })
 }

@@ -1,8 +1,23 @@
+use std::cell::Cell;
+
 use fastrand::Rng;
 use serde_json::{Value, json};
 
 use super::BodyRefusal::{Ambiguous, Invalid, TooLarge};
 use super::json::values;
+
+thread_local! {
+    pub(super) static FOLDED_KEYS: Cell<usize> = const { Cell::new(0) };
+}
+
+#[test]
+fn each_key_is_folded_once_for_any_number_of_fields() {
+    let body = format!(r#"{{{}"f7":1}}"#, r#""a":0,"#.repeat(9999));
+    let pointers = Vec::from_iter((0..200).map(|index| format!("/f{index}")));
+    let found = values(body.as_bytes(), &pointers).unwrap();
+    assert_eq!(found[7].as_deref(), Some("1"));
+    assert_eq!(FOLDED_KEYS.get(), 10_000 + 2 * 200);
+}
 
 #[test]
 fn a_body_that_parsers_read_differently_is_refused() {

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::tokens::Claims;
 
 /// The divisor of the memory limit that gives the size of the cache.
-const MEMORY_DIVISOR: u64 = 8;
+const MEMORY_DIVISOR: u64 = 16;
 /// The memory of an entry, other than its token and claims.
 const ENTRY_BYTES: usize = 256;
 /// The distance between two inspected entries. It is a prime, so that they are spread evenly.

@@ -1,4 +1,4 @@
-//! The node's budgets for kept bodies, and the clients' shares of them.
+//! The node's budgets for kept bodies and flow-control windows, and the clients' shares of them.
 //!
 //! A client can take at most as much as it leaves free. One client therefore gets half of a budget, a
 //! second one half of the rest, and something always remains for the next.
@@ -17,6 +17,7 @@ use raftgate_base::memory;
 use raftgate_config::Settings;
 use raftgate_model::spec::client_network;
 use thiserror::Error;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The size up to which a body is short. Longer ones get only half of the memory.
 pub(super) const SHORT_BYTES_MAX: u64 = 64 * 1024;
@@ -26,6 +27,10 @@ const MATCHING_BYTES: u64 = 256 * 1024 * 1024;
 const MATCHING_DIVISOR: u64 = 8;
 /// The number of shares in that budget. An address can use one, and the last one is reserved for short bodies.
 const MATCHING_SHARES: u64 = 4;
+/// The part of a share that allows one thread to parse bodies. Each thread needs a copy of its body.
+const SHARE_PER_PARSER: u64 = 16 * 1024 * 1024;
+/// The divisor of the node's memory that gives the budget for windows.
+const WINDOWS_DIVISOR: u64 = 16;
 
 /// The reason why a body cannot be kept.
 #[derive(Debug, Error)]
@@ -71,10 +76,26 @@ pub(super) enum Medium {
     Disk,
     /// The memory for the bodies that rules match.
     Matching,
+    /// The bytes that clients may send ahead, or leave unacknowledged.
+    Windows,
 }
 
 /// The used bytes of each medium.
-type Usage = [AtomicU64; 3];
+type Usage = [AtomicU64; 4];
+
+/// The state of one client's address.
+#[derive(Debug)]
+struct Client {
+    used: Usage,
+    /// The only permit to wait for a parser, so that the addresses take turns.
+    parser: Arc<Semaphore>,
+}
+
+/// The right to parse one body, until it is dropped.
+#[derive(Debug)]
+pub struct Turn {
+    _permits: Vec<OwnedSemaphorePermit>,
+}
 
 /// The budgets that all workers of a node share.
 #[derive(Debug)]
@@ -85,19 +106,37 @@ pub struct Budgets {
     pub(super) matching_share: u64,
     /// The bytes that are being written, which the disk's free space may not show yet.
     pub(super) writing: AtomicU64,
-    clients: Mutex<HashMap<IpAddr, Weak<Usage>>>,
+    window_bytes: u64,
+    /// One permit for each thread that parses long bodies.
+    parsers: Arc<Semaphore>,
+    clients: Mutex<HashMap<IpAddr, Weak<Client>>>,
 }
 
 impl Budgets {
-    /// Creates the budgets, whose sizes follow a reload.
-    pub fn new(settings: Settings) -> Budgets {
+    /// Creates the budgets of a node that may use `memory_bytes`. Their sizes follow a reload.
+    pub fn new(settings: Settings, memory_bytes: u64) -> Budgets {
+        let matching_share = memory::at_most(MATCHING_BYTES, MATCHING_DIVISOR) / MATCHING_SHARES;
+        let parsers = (matching_share / SHARE_PER_PARSER) as usize;
+        let parsers = parsers.min(settings.get().workers / 2).max(1);
         Budgets {
             settings,
             used: Usage::default(),
-            matching_share: memory::at_most(MATCHING_BYTES, MATCHING_DIVISOR) / MATCHING_SHARES,
+            matching_share,
             writing: AtomicU64::default(),
+            window_bytes: memory_bytes / WINDOWS_DIVISOR,
+            parsers: Arc::new(Semaphore::new(parsers)),
             clients: Mutex::default(),
         }
+    }
+
+    pub(super) fn free_for_windows(&self) -> u64 {
+        let used = self.used[Medium::Windows as usize].load(Ordering::Relaxed);
+        self.window_bytes.saturating_sub(used)
+    }
+
+    /// Returns true if idle connections should return their windows.
+    pub fn are_windows_scarce(&self) -> bool {
+        self.free_for_windows() < self.window_bytes / 3 * 2
     }
 
     /// Returns the used bytes of memory and of the disk.
@@ -116,7 +155,7 @@ impl Budgets {
 #[derive(Debug, Clone)]
 pub struct Payer {
     pub(super) budgets: Arc<Budgets>,
-    client: Option<Arc<Usage>>,
+    client: Option<Arc<Client>>,
 }
 
 impl Payer {
@@ -132,18 +171,34 @@ impl Payer {
     pub fn of_client(budgets: &Arc<Budgets>, address: IpAddr) -> Payer {
         let mut clients = budgets.clients.lock();
         if clients.len() == clients.capacity() {
-            clients.retain(|_, usage| usage.strong_count() > 0);
+            clients.retain(|_, client| client.strong_count() > 0);
             let count = clients.len();
             clients.reserve(count);
         }
         let known = clients.entry(client_network(address)).or_default();
-        let usage = known.upgrade().unwrap_or_default();
-        *known = Arc::downgrade(&usage);
+        let client = known.upgrade().unwrap_or_else(|| {
+            Arc::new(Client {
+                used: Usage::default(),
+                parser: Arc::new(Semaphore::new(1)),
+            })
+        });
+        *known = Arc::downgrade(&client);
         drop(clients);
         Payer {
             budgets: Arc::clone(budgets),
-            client: Some(usage),
+            client: Some(client),
         }
+    }
+
+    /// Waits until a thread may parse a body of this client.
+    pub async fn turn_to_parse(&self) -> Turn {
+        let own = self.client.iter().map(|client| &client.parser);
+        let mut permits = Vec::new();
+        for semaphore in own.chain([&self.budgets.parsers]) {
+            // The semaphores are never closed.
+            permits.extend(Arc::clone(semaphore).acquire_owned().await);
+        }
+        Turn { _permits: permits }
     }
 
     /// Checks that `bytes` more fit, after which the body has `own` bytes.
@@ -159,6 +214,7 @@ impl Payer {
             }
             Medium::Memory => (config.buffer_memory(), Shortage::Memory),
             Medium::Disk => (config.buffer_disk(), Shortage::Disk),
+            Medium::Windows => (self.budgets.window_bytes, Shortage::Memory),
             Medium::Matching => {
                 let shares = MATCHING_SHARES - u64::from(own > SHORT_BYTES_MAX);
                 (self.budgets.matching_share * shares, Shortage::Memory)
@@ -173,11 +229,11 @@ impl Payer {
             .checked_sub(with(&self.budgets.used))
             .ok_or(shortage)?;
         let share = match medium {
-            Medium::Memory | Medium::Disk => free,
+            Medium::Memory | Medium::Disk | Medium::Windows => free,
             Medium::Matching => self.budgets.matching_share,
         };
         match &self.client {
-            Some(usage) if with(usage) > share => Err(Shortage::Share),
+            Some(client) if with(&client.used) > share => Err(Shortage::Share),
             _ => Ok(()),
         }
     }
@@ -195,9 +251,9 @@ impl Payer {
 /// A part of a budget, which is returned on drop.
 #[derive(Debug)]
 pub(super) struct Lease {
-    account: Payer,
+    pub(super) account: Payer,
     medium: Medium,
-    bytes: u64,
+    pub(super) bytes: u64,
 }
 
 impl Lease {
@@ -217,7 +273,8 @@ impl Lease {
     fn set(&mut self, bytes: u64) {
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
         let Payer { budgets, client } = &self.account;
-        for usage in client.as_deref().into_iter().chain([&budgets.used]) {
+        let own = client.iter().map(|client| &client.used);
+        for usage in own.chain([&budgets.used]) {
             usage[self.medium as usize].fetch_add(change, Ordering::Relaxed);
         }
     }

@@ -9,6 +9,7 @@ mod spill;
 pub(super) mod store;
 #[cfg(test)]
 mod tests;
+pub(super) mod window;
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -296,7 +297,7 @@ impl RequestBody {
     }
 
     /// Prepares a body that no one has read for [`poll_buffer_until`](RequestBody::poll_buffer_until) and
-    /// [`inspect`](RequestBody::inspect). It can then be read once.
+    /// [`matched_pieces`](RequestBody::matched_pieces). It can then be read once.
     pub fn for_matching(self, account: Payer) -> RequestBody {
         self.with_store(Store::for_matching(account))
     }
@@ -321,7 +322,7 @@ impl RequestBody {
     }
 
     /// Works like [`RequestBody::poll_buffer`], but stops if `is_enough` returns true after a piece. Its
-    /// arguments are the bytes that are kept for matching, and the minimum length of the whole body.
+    /// arguments are the start of a body that is kept for matching, and the minimum length of the whole body.
     ///
     /// # Errors
     ///
@@ -337,11 +338,11 @@ impl RequestBody {
         }
     }
 
-    /// Calls `read` with the bytes that are kept [for matching](RequestBody::for_matching).
-    pub fn inspect<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
+    /// Returns the bytes that are kept [for matching](RequestBody::for_matching).
+    pub fn matched_pieces(&self) -> Vec<Bytes> {
         match self {
-            RequestBody::Replay(replay) => replay.inspect(read),
-            _ => read(&[]),
+            RequestBody::Replay(replay) => replay.matched_pieces(),
+            _ => Vec::new(),
         }
     }
 

@@ -85,8 +85,8 @@ impl Replay {
         Replay::new(stream, Keep::Beginning, Some(0), kept)
     }
 
-    pub(super) fn inspect<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
-        read(self.source.borrow().kept.contiguous())
+    pub(super) fn matched_pieces(&self) -> Vec<Bytes> {
+        self.source.borrow_mut().kept.pieces()
     }
 
     pub(super) fn poll_buffer(
@@ -107,7 +107,7 @@ impl Replay {
                     .kept
                     .length()
                     .saturating_add(source.stream.size_hint().lower());
-                if is_enough(source.kept.contiguous(), length_min) {
+                if is_enough(source.kept.start(), length_min) {
                     return Poll::Ready(Ok(None));
                 }
             }
@@ -204,7 +204,7 @@ impl Replay {
             BodyError::Lagged
         })?;
         if source.kept.is_for_matching {
-            // Such a body has one reader, and counts for the budget only until that begins.
+            // Such a body has one reader.
             source.kept.discard(&self.sent);
             // A stream that has failed during the match would look complete if it were read again.
             if kept.is_none() && source.stream.state() == BodyState::Broken {

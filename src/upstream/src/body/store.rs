@@ -21,6 +21,8 @@ use super::spill::Spill;
 
 /// The size from which a piece is kept on its own.
 const PIECE_BYTES_MIN: usize = 1024;
+/// The size of a body's start that tells its format.
+const START_BYTES: u64 = 64;
 /// The amount of read bytes from which they are freed on the disk.
 const FREED_BYTES_MIN: u64 = 1024 * 1024;
 
@@ -33,17 +35,29 @@ thread_local! {
 #[derive(Debug)]
 pub(super) struct Piece {
     bytes: Bytes,
-    /// Absent if another limit covers the bytes.
-    _lease: Option<Lease>,
+}
+
+/// Bytes that count for a budget until their last slice is dropped, which may be in a connection's buffer.
+struct Counted {
+    bytes: Vec<u8>,
+    _lease: Lease,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 impl Piece {
     /// Wraps bytes that are in memory anyway, so that no store copies or counts them.
     pub(super) fn uncounted(bytes: Bytes) -> Rc<Piece> {
-        Rc::new(Piece {
-            bytes,
-            _lease: None,
-        })
+        Rc::new(Piece { bytes })
+    }
+
+    fn counted(mut bytes: Vec<u8>, _lease: Lease) -> Rc<Piece> {
+        bytes.shrink_to_fit();
+        Piece::uncounted(Bytes::from_owner(Counted { bytes, _lease }))
     }
 
     pub(super) fn length(&self) -> u64 {
@@ -106,7 +120,7 @@ pub struct Store {
     discarded: u64,
     pub(super) account: Payer,
     disk: Option<Box<OnDisk>>,
-    /// Whether all bytes stay in `tail`, and count for the budget for matching.
+    /// Whether all bytes stay in memory, and count for the budget for matching.
     pub(super) is_for_matching: bool,
 }
 
@@ -125,16 +139,27 @@ impl Store {
         }
     }
 
-    /// Creates a store for a body that rules match. It keeps all bytes in memory and in one piece.
+    /// Creates a store for a body that rules match. It keeps all bytes in memory.
     pub(super) fn for_matching(account: Payer) -> Store {
         let mut store = Store::of(account);
         store.is_for_matching = true;
         store
     }
 
-    /// Returns the bytes of a store [for matching](Store::for_matching) that has not been read yet.
-    pub(super) fn contiguous(&self) -> &[u8] {
-        self.tail.as_ref().map_or(&[], |(bytes, _)| bytes)
+    /// Returns the start of a store [for matching](Store::for_matching) that has not been read yet. It has
+    /// all bytes, or at least [`START_BYTES`].
+    pub(super) fn start(&self) -> &[u8] {
+        match self.parts.front().and_then(|part| part.piece.as_ref()) {
+            Some(piece) => &piece.bytes,
+            None => self.tail.as_ref().map_or(&[], |(bytes, _)| bytes),
+        }
+    }
+
+    /// Returns all bytes of such a store.
+    pub(super) fn pieces(&mut self) -> Vec<Bytes> {
+        self.seal_tail();
+        let pieces = self.parts.iter().filter_map(|part| part.piece.as_ref());
+        pieces.map(|piece| piece.bytes.clone()).collect()
     }
 
     /// Frees all bytes, and starts again at offset 0.
@@ -163,32 +188,30 @@ impl Store {
         let shared = LAST_PIECE
             .with_borrow(Weak::upgrade)
             .filter(|_| !self.is_for_matching);
+        let medium = if self.is_for_matching {
+            Medium::Matching
+        } else {
+            Medium::Memory
+        };
+        let is_in_start = self.is_for_matching && self.length < START_BYTES;
         if let Some(piece) = shared.filter(|piece| std::ptr::eq(&*piece.bytes, &**data)) {
             self.push(piece);
-        } else if self.is_for_matching || data.len() < PIECE_BYTES_MIN {
-            let (small, lease) = match &mut self.tail {
-                Some(tail) => tail,
-                None => {
-                    let medium = if self.is_for_matching {
-                        Medium::Matching
-                    } else {
-                        Medium::Memory
-                    };
-                    let lease = self.account.lease(medium);
-                    self.tail.insert((Vec::new(), lease))
-                }
-            };
+        } else if is_in_start || data.len() < PIECE_BYTES_MIN {
+            let is_full = |(small, _): &(Vec<u8>, _)| small.len() as u64 >= SHORT_BYTES_MAX;
+            if self.tail.as_ref().is_some_and(is_full) {
+                self.seal_tail();
+            }
+            let (small, lease) = self
+                .tail
+                .get_or_insert_with(|| (Vec::new(), self.account.lease(medium)));
             lease.grow(bytes, own)?;
             small.extend_from_slice(data);
             self.length += bytes;
         } else {
-            let mut lease = self.account.lease(Medium::Memory);
+            let mut lease = self.account.lease(medium);
             lease.grow(bytes, own)?;
             // The original may be part of a larger buffer.
-            let piece = Rc::new(Piece {
-                bytes: Bytes::copy_from_slice(data),
-                _lease: Some(lease),
-            });
+            let piece = Piece::counted(data.to_vec(), lease);
             *data = piece.lend();
             self.push(piece);
         }
@@ -219,10 +242,7 @@ impl Store {
             self.parts.push_back(Part {
                 start: self.length - small.len() as u64,
                 end: self.length,
-                piece: Some(Rc::new(Piece {
-                    bytes: small.into(),
-                    _lease: Some(lease),
-                })),
+                piece: Some(Piece::counted(small, lease)),
             });
         }
     }

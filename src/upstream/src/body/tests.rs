@@ -29,7 +29,7 @@ fn budgets(change: impl FnOnce(&mut BufferConfig)) -> (Arc<Budgets>, tempfile::T
         free_space: Some(0),
     };
     change(&mut config.local.buffers);
-    let budgets = Arc::new(Budgets::new(Settings::new(config)));
+    let budgets = Arc::new(Budgets::new(Settings::new(config), 0));
     (budgets, dir)
 }
 
@@ -122,7 +122,8 @@ async fn any_order_of_writes_and_reads_returns_the_bytes_and_the_budget() {
                 received.extend(read(&store, &mut cursor).await.unwrap_or_default());
                 store.discard(&cursor);
             }
-            assert!(budgets.used()[0] <= 100 * 1024, "seed {seed}");
+            // A write in flight keeps a piece that the reader has passed, next to the newest one.
+            assert!(budgets.used()[0] <= 2 * 100 * 1024, "seed {seed}");
         }
         while let Some(bytes) = read(&store, &mut cursor).await {
             received.extend(bytes);
@@ -175,7 +176,7 @@ async fn a_full_or_missing_disk_leaves_the_kept_bytes_readable() {
 
 /// Returns budgets in which an address has `share` bytes for matching.
 fn matching_budgets(share: usize) -> Arc<Budgets> {
-    let mut budgets = Budgets::new(Settings::default());
+    let mut budgets = Budgets::new(Settings::default(), 0);
     budgets.matching_share = share as u64;
     Arc::new(budgets)
 }
@@ -204,7 +205,7 @@ fn an_address_has_a_share_for_matching_and_short_bodies_have_a_reserve() {
 }
 
 #[tokio::test]
-async fn a_matched_body_stays_as_it_was_sent_and_returns_its_share_when_it_is_read() {
+async fn a_matched_body_stays_as_it_was_sent_and_counts_until_its_last_byte_is_dropped() {
     let budgets = matching_budgets(4);
     let matched = async |pieces: &[Option<&'static str>]| {
         let frames = Vec::from_iter(pieces.iter().map(|piece| {
@@ -220,9 +221,12 @@ async fn a_matched_body_stays_as_it_was_sent_and_returns_its_share_when_it_is_re
 
     let (mut whole, has_room) = matched(&[Some("ab"), Some("cd")]).await;
     assert_eq!((has_room, whole.size_hint().exact()), (Some(true), None));
-    assert_eq!(whole.inspect(<[u8]>::to_vec), b"abcd");
+    assert_eq!(whole.matched_pieces().concat(), b"abcd");
     assert_eq!(matched(&[Some("a")]).await.1, Some(false));
     let frame = whole.frame().await.unwrap().unwrap();
+    drop(whole);
+    // A connection's buffer has the frame for as long as its backend does not read.
+    assert_eq!(matched(&[Some("a")]).await.1, Some(false));
     assert_eq!(frame.into_data().unwrap(), "abcd");
     assert_eq!(matched(&[Some("abcd")]).await.1, Some(true));
 
@@ -233,4 +237,37 @@ async fn a_matched_body_stays_as_it_was_sent_and_returns_its_share_when_it_is_re
     let (broken, has_room) = matched(&[Some("ab"), None]).await;
     assert_eq!(has_room, None);
     assert!(broken.collect().await.is_err());
+}
+
+#[test]
+fn a_client_with_many_bodies_delays_another_by_one_turn() {
+    use futures_util::FutureExt as _;
+    let budgets = Arc::new(Budgets::new(Settings::default(), 0));
+    let [flooder, other] = [1, 2].map(|host| Payer::of_client(&budgets, [10, 0, 0, host].into()));
+    let first = flooder.turn_to_parse().now_or_never().unwrap();
+    let mut waiting = [&flooder, &flooder, &other].map(|payer| Box::pin(payer.turn_to_parse()));
+    assert!((&mut waiting[0]).now_or_never().is_none());
+    assert!((&mut waiting[1]).now_or_never().is_none());
+    let early = (&mut waiting[2]).now_or_never();
+    drop(first);
+    assert!(early.or_else(|| (&mut waiting[2]).now_or_never()).is_some());
+}
+
+#[test]
+fn windows_shrink_as_their_budget_fills_and_one_address_leaves_half() {
+    let budgets = Arc::new(Budgets::new(Settings::default(), 1 << 30));
+    let open = |host| {
+        let mut window = crate::Window::of(&Payer::of_client(&budgets, [10, 0, 0, host].into()));
+        window.widen(4 << 20);
+        window
+    };
+    let sum = |all: &[crate::Window]| all.iter().map(crate::Window::bytes).sum::<u32>();
+    let of_one = Vec::from_iter((0..300).map(|_| open(0)));
+    assert_eq!((of_one[0].bytes(), sum(&of_one)), (4 << 20, 32 << 20));
+    assert!(budgets.are_windows_scarce());
+    let mut others = Vec::from_iter((1..=255).map(open));
+    assert_eq!((others[0].bytes(), others[254].bytes()), (4 << 20, 0));
+    assert!((30 << 20..32 << 20).contains(&sum(&others)));
+    drop(of_one);
+    assert!(others[254].widen(4 << 20));
 }

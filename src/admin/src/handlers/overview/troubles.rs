@@ -81,6 +81,12 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
                 .into_iter()
                 .map(|(name, limit)| codes::flow_limit((Kind::Listener, &name), limit)),
         )
+        .chain(
+            troubles
+                .recent(Event::MemoryLimit)
+                .into_iter()
+                .map(|(name, client)| codes::memory_limit((Kind::Listener, &name), client)),
+        )
         .chain(of_exports)
         .chain(of_buffers(shared, table))
         .chain(idle_telemetry(shared, table))

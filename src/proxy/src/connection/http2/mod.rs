@@ -43,16 +43,17 @@ use super::super::framing;
 use super::super::worker::DRAIN_GRACE;
 use super::io::{PREFACE, Watched};
 use super::streams::{OpenStream, STREAMS_MAX};
+use super::window::Widening;
 use super::{Downstream, Phase, Protocol};
 
-/// The per-request flow-control window, which limits the bytes in flight to the backend.
+/// The first flow-control window of a request. The connection has the same, which is the protocol's minimum.
 const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
-/// The flow-control window shared by all requests on a connection.
+/// The bytes of bodies from which a connection gets a wider window, so that one stalled request blocks no other.
+const WIDENED_AFTER_BYTES: usize = 16 * 1024;
+/// That window. The windows of requests stay small, because more tiny frames would exceed [`SMALL_FRAMES_MAX`].
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
-/// The two windows once the client uploads. They start small, because so many tiny frames would exceed
-/// [`SMALL_FRAMES_MAX`].
-const UPLOAD_STREAM_WINDOW_BYTES: u32 = 1536 * 1024;
-const UPLOAD_CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+/// The window of a connection whose client sends large frames. Each request then gets three eighths of it.
+const UPLOAD_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// The number of a response's buffered bytes from which its next piece waits. [`Http2Io`] buffers more.
 const SEND_BUFFER_BYTES_MAX: usize = 32 * 1024;
 /// The budget for small DATA frames that are waiting to be forwarded to a backend. Each frame costs
@@ -124,9 +125,7 @@ async fn serve_frames(
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(u32::try_from(refused_bytes).unwrap_or(u32::MAX))
         .max_send_buffer_size(SEND_BUFFER_BYTES_MAX);
-    builder
-        .initial_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+    builder.initial_window_size(STREAM_WINDOW_BYTES);
     builder
         .max_pending_accept_reset_streams(RESET_BEFORE_ACCEPT_MAX)
         .max_local_error_reset_streams(Some(RESET_FOR_ERRORS_MAX));
@@ -225,7 +224,7 @@ where
     let mut requests: server::Connection<_, _> = handshake.await?;
     let mut grace_timer = None;
     let mut is_ended = false;
-    let mut has_grown = false;
+    let mut windows = Windows::default();
     let mut next = poll_fn(|cx| {
         if connection.http2.is_leaving.get() {
             let grace_timer = grace_timer.get_or_insert_with(|| {
@@ -238,15 +237,9 @@ where
             }
         }
         let accepted = requests.poll_accept(cx);
-        // This fails until the client has acknowledged the first settings.
-        if !has_grown
-            && findings.has_upload.get()
-            && requests
-                .set_initial_window_size(UPLOAD_STREAM_WINDOW_BYTES)
-                .is_ok()
+        if findings.body_bytes.get() >= WIDENED_AFTER_BYTES
+            && windows.widen(connection, findings.has_upload.get(), &mut requests)
         {
-            has_grown = true;
-            requests.set_target_window_size(UPLOAD_CONNECTION_WINDOW_BYTES);
             cx.waker().wake_by_ref();
         }
         let Some(reason) = findings
@@ -280,6 +273,38 @@ where
         begin(connection, request, reply, findings);
     }
     Ok(())
+}
+
+/// The receive windows of a connection.
+#[derive(Default)]
+struct Windows {
+    widening: Widening,
+    /// The window for each request, until the client has been told.
+    unannounced: Option<u32>,
+}
+
+impl Windows {
+    /// Widens the windows as far as the node's budget allows. Returns true if h2 has something to send.
+    fn widen<I: AsyncRead + AsyncWrite + Unpin>(
+        &mut self,
+        connection: &Downstream,
+        has_upload: bool,
+        requests: &mut server::Connection<I, Bytes>,
+    ) -> bool {
+        let wanted = if has_upload {
+            UPLOAD_WINDOW_BYTES
+        } else {
+            CONNECTION_WINDOW_BYTES
+        };
+        let widened = self.widening.widen(connection, wanted);
+        if let Some(bytes) = widened {
+            requests.set_target_window_size(bytes);
+            self.unannounced = has_upload.then_some(bytes / 8 * 3);
+        }
+        // This fails until the client has acknowledged the earlier settings.
+        let announce = |bytes: &mut u32| requests.set_initial_window_size(*bytes).is_ok();
+        self.unannounced.take_if(announce).or(widened).is_some()
+    }
 }
 
 /// Spawns the task for one stream.

@@ -69,6 +69,8 @@ impl Frames {
                 }
                 Some(Piece::DataBegins(_)) => session.note_received(),
                 Some(Piece::Data(bytes)) => {
+                    // The budget may have had no room at the start of the request.
+                    session.widen_receive_window();
                     self.left = self.left.map(|left| left - bytes.len() as u64);
                     return Poll::Ready(Some(Ok(Frame::data(bytes))));
                 }

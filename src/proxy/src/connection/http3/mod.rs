@@ -33,13 +33,17 @@ use self::reader::Reader;
 use self::stream::Reply;
 use super::flood_limit::FloodLimit;
 use super::streams::OpenStream;
+use super::window::Widening;
 use super::{Downstream, Peer, Protocol, Registration};
 use crate::listener::{Listener, ListenerOptions};
 use crate::tls::Secured;
 use crate::worker::Worker;
 
-/// The bytes that a client may send ahead on all streams, once it has sent a valid request.
-const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+/// The bytes that a client may send ahead on all streams, once it sends a body.
+const RECEIVE_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+/// The bytes of responses that a client may leave unacknowledged, once it has got [`WIDENED_AFTER_BYTES`].
+const SEND_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
+const WIDENED_AFTER_BYTES: usize = 64 * 1024;
 
 /// The error for a stream that the client has reset, or whose connection has ended.
 #[derive(Debug)]
@@ -56,7 +60,10 @@ struct Session {
     next_stream: Cell<u64>,
     /// Whether the final GOAWAY has been sent.
     is_refusing: Cell<bool>,
-    has_full_window: Cell<bool>,
+    receive_window: RefCell<Widening>,
+    send_window: RefCell<Widening>,
+    /// The size of all response bodies.
+    sent_bytes: Cell<usize>,
 }
 
 impl Session {
@@ -97,9 +104,21 @@ impl Session {
         self.charge(FloodLimit::spend)
     }
 
-    fn widen_window(&self) {
-        if !self.has_full_window.replace(true) {
-            self.quic.set_receive_window(WINDOW_BYTES.into());
+    fn widen_receive_window(&self) {
+        let mut window = self.receive_window.borrow_mut();
+        if let Some(bytes) = window.widen(&self.connection, RECEIVE_WINDOW_BYTES) {
+            self.quic.set_receive_window(bytes.into());
+        }
+    }
+
+    /// Counts a piece of a response body, and widens the send window for a client that gets much.
+    fn note_sending(&self, length: usize) {
+        self.sent_bytes.update(|sum| sum.saturating_add(length));
+        let mut window = self.send_window.borrow_mut();
+        if self.sent_bytes.get() >= WIDENED_AFTER_BYTES
+            && let Some(bytes) = window.widen(&self.connection, SEND_WINDOW_BYTES)
+        {
+            self.quic.set_send_window(bytes.into());
         }
     }
 
@@ -134,7 +153,9 @@ pub(crate) async fn serve(
         incomplete_bytes: Cell::new(0),
         next_stream: Cell::new(0),
         is_refusing: Cell::new(false),
-        has_full_window: Cell::new(false),
+        receive_window: RefCell::default(),
+        send_window: RefCell::default(),
+        sent_bytes: Cell::new(0),
     });
     let serving = pin!(async {
         tokio::select! {

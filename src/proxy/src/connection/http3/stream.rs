@@ -155,6 +155,7 @@ impl Reply {
                 return Ok(self.write_headers(None, trailers).await?);
             }
             if let Some(bytes) = frame.into_data().ok().filter(|it| !it.is_empty()) {
+                self.session.note_sending(bytes.len());
                 self.write(&mut [frames::start(DATA, bytes.len()).into(), bytes])
                     .await?;
             }
@@ -219,7 +220,9 @@ async fn respond(
             .await?;
         return Ok(reply.finish()?);
     };
-    session.widen_window();
+    if !body.is_end_stream() {
+        session.widen_receive_window();
+    }
     let is_head = request.method() == Method::HEAD;
     let is_malformed = Rc::clone(&body.is_malformed);
     let body = client_body(stream, request.headers(), body);

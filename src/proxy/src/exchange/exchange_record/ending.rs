@@ -148,7 +148,9 @@ impl ExchangeRecord {
         let (error, status, side) = match cause {
             Cause::Drained => return self.note_awaited(Awaited::Nobody),
             Cause::Revoked => ("http_request_denied", 401, Side::Policy),
-            Cause::Forced | Cause::Outlasted => ("connection_terminated", 503, Side::Gateway),
+            Cause::Forced | Cause::Outlasted | Cause::Memory => {
+                ("connection_terminated", 503, Side::Gateway)
+            }
         };
         self.count_error(error);
         self.note_cut_off(error, status, side);

@@ -1,8 +1,8 @@
 //! Reads the bodies that scripts need, within a budget for each policy.
 
-use std::cell::Cell;
 use std::pin::{Pin, pin};
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
@@ -27,30 +27,47 @@ pub(in crate::exchange) enum ReadError {
 /// A part of an owner's budget, which is returned on drop.
 #[derive(Debug)]
 pub(in crate::exchange) struct Share {
-    total: Rc<Cell<usize>>,
+    total: Arc<AtomicUsize>,
     own: usize,
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.total.set(self.total.get() - self.own);
+        self.total.fetch_sub(self.own, Ordering::Relaxed);
         SCRIPT_BODIES.count(self.own, 0);
     }
 }
 
+/// A body that counts until its last slice is dropped.
+struct Counted {
+    body: Bytes,
+    _share: Share,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}
+
 impl Share {
-    pub(in crate::exchange) fn of(total: Rc<Cell<usize>>) -> Share {
+    pub(in crate::exchange) fn of(total: Arc<AtomicUsize>) -> Share {
         Share { total, own: 0 }
     }
 
     pub(super) fn grow(&mut self, bytes: usize) -> Result<(), ReadError> {
         self.own += bytes;
-        self.total.set(self.total.get() + bytes);
+        let total = self.total.fetch_add(bytes, Ordering::Relaxed) + bytes;
         SCRIPT_BODIES.count(0, bytes);
-        if self.total.get() > BYTES_MAX || SCRIPT_BODIES.is_exceeded(self.total.get()) {
+        if total > BYTES_MAX || SCRIPT_BODIES.is_exceeded(total) {
             return Err(ReadError::OverBudget);
         }
         Ok(())
+    }
+
+    /// Returns `body`, which keeps this share for as long as it is in memory.
+    pub(super) fn attach(self, body: Bytes) -> Bytes {
+        Bytes::from_owner(Counted { body, _share: self })
     }
 
     /// Reads `body` to its end, and drops its trailers.

@@ -63,7 +63,6 @@ pub(super) struct Scripts {
     /// The scripts that have seen the request, and need the response.
     #[expect(clippy::vec_box, reason = "a job is large, and moves for each step")]
     started: Vec<Box<Job>>,
-    shares: Vec<Share>,
     is_head: bool,
 }
 
@@ -293,28 +292,25 @@ impl Scripts {
                     if matches!(unread, Unread::Request(..)) {
                         check_time(record)?;
                     }
-                    if let Some(body) = job
-                        .message
-                        .body
-                        .as_ref()
-                        .filter(|_| job.message.has_new_body)
-                    {
-                        self.shares
-                            .push_mut(share())
+                    let has_new_body = job.message.has_new_body;
+                    if let Some(body) = job.message.body.take_if(|_| has_new_body) {
+                        let mut share = share();
+                        share
                             .grow(body.len())
                             .map_err(|_| ProxyError::scripts_busy())?;
+                        job.message.body = Some(share.attach(body));
                     }
                     return Ok((job, None));
                 }
                 Step::Responds(response) => return Ok((job, Some(response))),
                 Step::NeedsBody => {
-                    let share = self.shares.push_mut(share());
-                    let body =
-                        Box::pin(unread.read(routed, share, job.script.body_bytes_max, record))
-                            .await;
-                    job.message.body = Some(body.inspect_err(|error| {
+                    let mut share = share();
+                    let bytes_max = job.script.body_bytes_max;
+                    let body = Box::pin(unread.read(routed, &mut share, bytes_max, record)).await;
+                    let body = body.inspect_err(|error| {
                         record.note_ending(&policy, || error.detail().to_owned())
-                    })?);
+                    })?;
+                    job.message.body = Some(share.attach(body));
                 }
                 Step::Calls(mut call) => {
                     check_time(record)?;

@@ -154,7 +154,7 @@ fn floods_end_the_connection() {
 }
 
 #[test]
-fn the_window_is_small_until_the_first_valid_request() {
+fn the_window_is_small_until_the_first_body() {
     let gateway = gateway(&Backend::responding(OK));
     let oversized = [start(HEADERS, 1 << 30), vec![0; 2 << 20]].concat();
     block_on(async {
@@ -165,7 +165,11 @@ fn the_window_is_small_until_the_first_valid_request() {
         };
         let first = sent_ahead().await;
         assert!(first <= 128 * 1024, "{first}");
-        assert_eq!(client.get("/").await, Status(200));
+        let post = request("POST", "/", &[("content-length", "1")]);
+        assert_eq!(
+            client.send(&[post, frame(DATA, b"a")].concat()).await,
+            Status(200)
+        );
         assert_eq!(sent_ahead().await, 1536 * 1024);
     });
 }

@@ -25,7 +25,7 @@ use crate::endpoint::{Connects, Endpoint};
 
 /// Creates an account with its own budgets, for the copy of a body.
 fn account() -> Payer {
-    Payer::of_node(&Arc::new(Budgets::new(Settings::default())))
+    Payer::of_node(&Arc::new(Budgets::new(Settings::default(), 0)))
 }
 
 /// Creates a plain-text endpoint with its own idle budget.

@@ -15,7 +15,7 @@ use raftgate_model::path::{
 use raftgate_model::redirect::HttpsRedirect;
 use raftgate_model::spec::{FieldError, Subject};
 use raftgate_model::{MethodRefusal, Name, Revision, head_size, hostname};
-use raftgate_table::body::{BodyRefusal, WantedFields};
+use raftgate_table::body::{BodyFormat, BodyRefusal, WantedFields};
 use raftgate_table::decision::Facts;
 use raftgate_table::policy::client_address;
 use raftgate_table::{OpenListener, RequestView, Snapshot};
@@ -184,14 +184,13 @@ impl Question {
         else {
             return Ok(());
         };
-        WantedFields::check_coding(&self.headers)?;
+        // The question has the body as text, so it is already decompressed.
+        let format = BodyFormat::of(&self.headers)?.decompressed();
         let body = self.body.as_bytes();
-        if body.len() as u64 > wanted.bytes_max()
-            && !WantedFields::is_multipart(&self.headers, body)
-        {
+        if body.len() as u64 > wanted.bytes_max() && !format.is_multipart(body) {
             return Err(BodyRefusal::TooLarge);
         }
-        wanted.read(&mut self.matched_headers, body)
+        wanted.read(format, body)?.add_to(&mut self.matched_headers)
     }
 
     pub(super) fn client(&self) -> Option<IpAddr> {

@@ -43,6 +43,8 @@ pub(super) struct Findings {
     targets: RefCell<VecDeque<(u32, Rc<PathAndQuery>)>>,
     /// Whether the inspection has lost track of the connection and cannot check further frames.
     is_exhausted: Cell<bool>,
+    /// The size of all DATA frames that the client has sent.
+    pub(super) body_bytes: Cell<usize>,
     /// Whether the client has sent a large DATA frame.
     pub(super) has_upload: Cell<bool>,
     /// The reason to close the connection, if h2 would keep it open.
@@ -265,8 +267,13 @@ impl Blocks {
                 DATA if is_idle(head.stream, *last_opened) => idle = Some(part.end),
                 _ => flood_limit.spend(),
             }
-            if head.kind == DATA && part.bytes.len() >= UPLOAD_FRAME_BYTES {
-                self.assembler.findings.has_upload.set(true);
+            if head.kind == DATA {
+                let findings = &self.assembler.findings;
+                let length = part.bytes.len();
+                findings.body_bytes.update(|sum| sum.saturating_add(length));
+                findings
+                    .has_upload
+                    .update(|has| has || length >= UPLOAD_FRAME_BYTES);
             }
             if let Some(patch) = self.assembler.take(head, part, &mut refuse) {
                 self.patcher.add(part.end, patch);
