@@ -202,6 +202,12 @@ step_http3() {
     check env MIB=100 ROUNDS=100 tests/run http3 clients changes floods next_to_peers
 }
 
+step_memory() {
+    after build
+    needs quic-go
+    check tests/run http3 memory
+}
+
 step_telemetry() {
     after build
     needs telemetry jaeger

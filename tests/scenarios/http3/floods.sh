@@ -1,14 +1,7 @@
 # The growth of a node's memory during floods. The node has one worker, and is killed above 128 MiB.
 FOUNDERS=1 TOP_KEYS='workers = 1'
 start_all
-if own=$(grep -o ':memory:.*' /proc/self/cgroup); then
-    group=/sys/fs/cgroup/memory${own#:memory:}/floods-$RANDOM limit=memory.limit_in_bytes
-else
-    group=/sys/fs/cgroup/floods-$RANDOM limit=memory.max
-fi
-mkdir "$group"
-trap 'kill -KILL "${node_pids[1]}"; within 10 rmdir "$group"' EXIT
-echo 128M > "$group/$limit"
+create_group 128M
 
 kibibytes() { awk '/^RssAnon/ {print $2}' "/proc/${node_pids[1]}/status"; }
 # Usage: flood KIND MEBIBYTES. Requires that the memory grows by less.

@@ -20,6 +20,18 @@ start_all() {
     listen ''
 }
 
+# Usage: create_group LIMIT. Creates a cgroup with this memory limit for node 1, and sets $group to its folder.
+create_group() {
+    local own limit=memory.max
+    group=/sys/fs/cgroup/raftgate-$RANDOM
+    if own=$(grep -o ':memory:.*' /proc/self/cgroup); then
+        group=/sys/fs/cgroup/memory${own#:memory:}/raftgate-$RANDOM limit=memory.limit_in_bytes
+    fi
+    mkdir "$group"
+    trap 'kill -KILL "${node_pids[1]}" || true; within 10 rmdir "$group"' EXIT
+    echo "$1" > "$group/$limit"
+}
+
 # Usage: ngtcp2 PATH [OPTION...]
 ngtcp2() { gtlsclient --exit-on-all-streams-close --timeout=5s --no-quic-dump --no-http-dump "${@:2}" 127.0.1.1 443 "https://a.test$1" 2>&1; }
 

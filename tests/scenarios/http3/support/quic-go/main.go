@@ -139,6 +139,10 @@ func main() {
 		transfer(arguments[0])
 	case "load":
 		load(interrupted, arguments[0], must(strconv.Atoi(arguments[1])))
+	case "backend":
+		serveBudgets()
+	case "fill":
+		fill(must(time.ParseDuration(arguments[0])))
 	case "repeat":
 		together(4, func() {
 			client := overQUIC(server)
