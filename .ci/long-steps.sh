@@ -147,10 +147,10 @@ step_console() {
 
 acme() {
     after build
-    needs acme new-pebble caddy faketime
+    needs acme new-pebble caddy faketime nginx-light
     check env PATH="$PWD/target/new-pebble:$PATH" MOTO="$PWD/target/moto" tests/run acme "$@"
 }
-step_acme() { acme challenges renewals leader_dies back_off history many_hosts domains renewal_info second_ca client_certificates; }
+step_acme() { acme challenges renewals leader_dies back_off history many_hosts domains cdn renewal_info second_ca client_certificates; }
 
 step_acme-providers() {
     needs moto browser libnss3-tools

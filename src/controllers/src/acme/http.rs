@@ -124,7 +124,7 @@ impl Sender {
         };
         let connector =
             Connector::new(servers, self.id.clone(), Arc::clone(&self.live)).through(proxy);
-        let mut client = HttpClient::new(&connector)
+        let client = HttpClient::new(&connector)
             .reading(RESPONSE_BYTES_MAX)
             .accepting(is_accepted);
         let response = client.send(request, RESPONSE_TIMEOUT).await;

@@ -467,6 +467,36 @@ fn a_wrong_host_is_checked_at_the_stated_times_and_never_ordered() {
 }
 
 #[test]
+fn a_node_answers_a_probe_while_its_check_is_stored() {
+    let mut world = World::new(1);
+    let probe = raftgate_model::acme::Challenge {
+        kind: raftgate_model::spec::ChallengeKind::Http,
+        host: "b.example".to_owned(),
+        token: "token".to_owned(),
+        key_authorization: "proof".to_owned(),
+    };
+    let check = DnsCheck {
+        since: START,
+        issuer_revision: 1,
+        fault: Some(DnsFault::default()),
+        probe: Some(probe),
+    };
+    for (change, expected) in [
+        (check.put("id"), Some("proof")),
+        (DnsCheck::remove("id"), None),
+    ] {
+        world.write(vec![change]);
+        let table = &world.table;
+        assert_eq!(
+            table.http_challenge("/.well-known/acme-challenge/token"),
+            expected
+        );
+        assert_eq!(table.awaits_http_challenge("B.example"), expected.is_some());
+        assert!(!table.awaits_http_challenge("a.example"));
+    }
+}
+
+#[test]
 fn renewals_that_are_due_together_exceed_the_limit_on_orders() {
     let mut world = World::new(0);
     let hosts = Vec::from_iter((0..60).map(|index| format!("h{index}.example")));

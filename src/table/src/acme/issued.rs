@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::{Arc, LazyLock};
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use raftgate_identity::secrets::{Keyring, OpenError, SecretLocation};
 use raftgate_model::Stored as _;
 use raftgate_model::acme::{AcmeAccount, Challenge, DnsCheck, Issued, Order, SealedCopies};
@@ -41,17 +41,22 @@ pub(super) struct IssuedCertificates {
     by_id: OrdMap<String, Arc<Entry>>,
     by_host: OrdMap<String, Vec<Arc<Entry>>>,
     challenges: Arc<[Challenge]>,
-    probes: Arc<[Challenge]>,
+    /// The responses to the probes of the DNS check, by their tokens.
+    probes: OrdMap<String, String>,
+    /// The host and the token of each probe.
+    probed_hosts: OrdSet<(String, String)>,
 }
 
 impl IssuedCertificates {
     pub(super) fn follow(&mut self, status: &Status, keyring: &Keyring) {
         let old = std::mem::replace(&mut self.status, status.clone());
         let mut has_changed_order = false;
-        let mut has_changed_check = false;
         for key in status.changes_since(&old) {
             has_changed_order |= key.starts_with(Order::PREFIX);
-            has_changed_check |= key.starts_with(DnsCheck::PREFIX);
+            if let Some(id) = key.strip_prefix(DnsCheck::PREFIX) {
+                let probe_in = |status| DnsCheck::read(status, id)?.probe;
+                self.replace_probe(probe_in(&old), probe_in(status));
+            }
             if let Some(id) = key.strip_prefix(Issued::PREFIX) {
                 self.remove(id);
                 if let Some(issued) = Issued::read(status, id) {
@@ -63,10 +68,28 @@ impl IssuedCertificates {
             let orders = Order::all(status);
             self.challenges = orders.flat_map(|(_, order)| order.challenges).collect();
         }
-        if has_changed_check {
-            let checks = DnsCheck::all(status);
-            self.probes = checks.filter_map(|(_, check)| check.probe).collect();
+    }
+
+    fn replace_probe(&mut self, old: Option<Challenge>, new: Option<Challenge>) {
+        if let Some(old) = old {
+            self.probes.remove(&old.token);
+            self.probed_hosts.remove(&(old.host, old.token));
         }
+        if let Some(new) = new {
+            self.probed_hosts.insert((new.host, new.token.clone()));
+            self.probes.insert(new.token, new.key_authorization);
+        }
+    }
+
+    /// Returns the response to the probe with this token.
+    pub(super) fn probe(&self, token: &str) -> Option<&str> {
+        self.probes.get(token).map(String::as_str)
+    }
+
+    pub(super) fn is_probed(&self, host: &str) -> bool {
+        let start = (host.to_ascii_lowercase(), String::new());
+        let next = self.probed_hosts.get_next(&start);
+        next.is_some_and(|(probed, _)| *probed == start.0)
     }
 
     fn insert(&mut self, id: &str, issued: Issued, keyring: &Keyring) {
@@ -121,8 +144,8 @@ impl IssuedCertificates {
         &self.status
     }
 
-    pub(super) fn challenges(&self) -> impl Iterator<Item = &Challenge> {
-        self.challenges.iter().chain(&*self.probes)
+    pub(super) fn challenges(&self) -> &[Challenge] {
+        &self.challenges
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -171,6 +171,7 @@ impl Snapshot {
     pub fn http_challenge(&self, path: &str) -> Option<&str> {
         let token = path.strip_prefix(CHALLENGE_PATH)?;
         self.challenge(|it| it.kind == ChallengeKind::Http && it.token == token)
+            .or_else(|| self.acme.issued.probe(token))
     }
 
     /// Returns the key authorization of the pending TLS-ALPN-01 challenge for `host`.
@@ -178,14 +179,20 @@ impl Snapshot {
         self.challenge(|it| it.kind == ChallengeKind::TlsAlpn && it.host == host)
     }
 
-    /// Returns true if the CA may be about to fetch the response to an HTTP-01 challenge for `host`.
+    /// Returns true if the CA or a probe may be about to fetch the response to an HTTP-01 challenge for `host`.
     pub fn awaits_http_challenge(&self, host: &str) -> bool {
         self.challenge(|it| it.kind == ChallengeKind::Http && it.host.eq_ignore_ascii_case(host))
             .is_some()
+            || self.acme.issued.is_probed(host)
     }
 
     fn challenge(&self, is_wanted: impl Fn(&Challenge) -> bool) -> Option<&str> {
-        let found = self.acme.issued.challenges().find(|it| is_wanted(it));
+        let found = self
+            .acme
+            .issued
+            .challenges()
+            .iter()
+            .find(|it| is_wanted(it));
         found.map(|challenge| challenge.key_authorization.as_str())
     }
 

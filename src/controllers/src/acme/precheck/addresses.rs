@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use hickory_proto::rr::{RData, RecordType};
 use itertools::Itertools as _;
-use raftgate_model::acme::{DnsFault, DnsRecord};
+use raftgate_model::acme::{CHALLENGE_PATH, DnsFault, DnsRecord};
 use raftgate_model::spec::ChallengeKind;
 use raftgate_upstream::dns::RecordSource;
 
@@ -156,8 +156,13 @@ pub(super) async fn check(
     } else {
         ", and remove its other A, AAAA and CNAME records"
     };
+    let alternative = if path == Path::Foreign {
+        format!(" If that is a CDN, let it pass on HTTP requests for {CHALLENGE_PATH} instead.")
+    } else {
+        String::new()
+    };
     let fault = DnsFault {
-        message: format!("{host} {problem}. Set {settings}{removal}."),
+        message: format!("{host} {problem}. Set {settings}{removal}.{alternative}"),
         found,
         needed,
         ..DnsFault::default()
