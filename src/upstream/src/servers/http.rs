@@ -79,7 +79,7 @@ impl<'a> HttpClient<'a> {
     ///
     /// Fails if no response arrives within `limit`, or if its status is not 200.
     pub async fn send(
-        &mut self,
+        &self,
         mut request: Request<Full<Bytes>>,
         limit: Duration,
     ) -> Result<Response<Bytes>, HttpError> {
@@ -188,7 +188,10 @@ async fn exchange(
         .collect()
         .await
         .map_err(|error| format!("{server}: {error}"))?;
-    idle::keep(open);
+    // Behind a load balancer, a new connection may reach a server that works.
+    if !parts.status.is_server_error() {
+        idle::keep(open);
+    }
     Ok(Response::from_parts(parts, body.to_bytes()))
 }
 
@@ -246,7 +249,7 @@ mod tests {
         if is_repeatable {
             request.extensions_mut().insert(Repeatable);
         }
-        let mut client = HttpClient::new(connector);
+        let client = HttpClient::new(connector);
         client.send(request, Duration::from_secs(60)).await.is_ok()
     }
 

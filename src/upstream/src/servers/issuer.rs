@@ -83,7 +83,7 @@ impl IssuerClient<'_> {
         };
         let connector = Connector::new(servers, id, Arc::clone(self.live))
             .only_public(addresses == HostAddresses::Public);
-        let mut client = HttpClient::new(&connector)
+        let client = HttpClient::new(&connector)
             .reading(RESPONSE_BYTES_MAX)
             .accepting(is_accepted);
         let timeout = request.extensions().get().copied().unwrap_or(TIMEOUT);

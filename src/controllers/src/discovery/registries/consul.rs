@@ -82,7 +82,7 @@ struct Listing {
 
 impl Client {
     async fn follow(self: Arc<Self>, access: Access, service: String) {
-        let mut client = HttpClient::new(&self.connector);
+        let client = HttpClient::new(&self.connector);
         let mut retry = Retry::default();
         let mut limiter = QueryLimiter::new();
         let mut index = 0;
@@ -95,11 +95,10 @@ impl Client {
             permit = permit.or_else(|| self.blocking_permits.try_acquire().ok());
             let is_blocking = permit.is_some() || service == NAMES;
             let response = if is_blocking {
-                self.next_listing(&mut client, &access, &service, index)
-                    .await
+                self.next_listing(&client, &access, &service, index).await
             } else {
                 let _poll = self.polling_permits.acquire().await;
-                self.query(&mut HttpClient::new(&self.connector), &access, &service, 0)
+                self.query(&HttpClient::new(&self.connector), &access, &service, 0)
                     .await
             };
             match response {
@@ -137,7 +136,7 @@ impl Client {
     /// read.
     async fn next_listing(
         &self,
-        client: &mut HttpClient<'_>,
+        client: &HttpClient<'_>,
         access: &Access,
         service: &str,
         index: u64,
@@ -161,7 +160,7 @@ impl Client {
 
     async fn query(
         &self,
-        client: &mut HttpClient<'_>,
+        client: &HttpClient<'_>,
         access: &Access,
         service: &str,
         index: u64,

@@ -27,7 +27,7 @@ type Applications = BTreeMap<String, Result<Found, String>>;
 
 pub(super) async fn follow(eureka: &Eureka, mut access: Access) {
     let connector = access.connector(&eureka.servers);
-    let mut client = HttpClient::new(&connector);
+    let client = HttpClient::new(&connector);
     let mut retry = Retry::default();
     let mut last_body = None;
     let mut listed = Ok(Applications::new());
@@ -39,7 +39,7 @@ pub(super) async fn follow(eureka: &Eureka, mut access: Access) {
     {
         let mut body = Err(String::new());
         for _ in &eureka.servers.addresses {
-            body = fetch(eureka, &access, &mut client).await;
+            body = fetch(eureka, &access, &client).await;
             if body.is_ok() {
                 break;
             }
@@ -67,7 +67,6 @@ pub(super) async fn follow(eureka: &Eureka, mut access: Access) {
         // A server without applications may have restarted, while its peers still have them.
         if matches!(last_body, Some(Ok(_))) && !listed.as_ref().is_ok_and(|all| all.len() > 1) {
             connector.avoid(server);
-            client = HttpClient::new(&connector);
         }
         if listed.is_ok() {
             retry.reset();
@@ -79,11 +78,7 @@ pub(super) async fn follow(eureka: &Eureka, mut access: Access) {
     }
 }
 
-async fn fetch(
-    eureka: &Eureka,
-    access: &Access,
-    client: &mut HttpClient<'_>,
-) -> Result<Bytes, String> {
+async fn fetch(eureka: &Eureka, access: &Access, client: &HttpClient<'_>) -> Result<Bytes, String> {
     let mut request = Request::get(eureka.path.clone())
         .header(ACCEPT, "application/json")
         .header(ACCEPT_ENCODING, "gzip");

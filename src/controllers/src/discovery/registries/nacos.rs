@@ -520,7 +520,7 @@ async fn log_in(
         encoded(username),
         encoded(&access.open("password", password)?)
     );
-    let mut client = HttpClient::new(connector);
+    let client = HttpClient::new(connector);
     let mut error = String::new();
     for path in LOGIN_PATHS {
         let request = Request::post(path).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
