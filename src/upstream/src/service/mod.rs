@@ -104,6 +104,8 @@ impl Upstreams {
         self.with_runtime(service, certificate, |runtime| {
             if runtime.has_outage() {
                 return runtime.last_resort(tried);
+            } else if let Some(endpoint) = runtime.after_failures(tried) {
+                return Ok(endpoint);
             }
             let chosen = service
                 .spec

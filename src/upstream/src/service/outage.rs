@@ -16,6 +16,8 @@ use crate::monitor::health::{Exclusion, recoveries};
 
 /// The number of endpoints that one request tries. A service with more is large.
 pub(super) const TRIED_MAX: usize = 32;
+/// The number of attempts after which a request to a large service takes any usable endpoint.
+const BALANCED_MAX: usize = 3;
 /// The number of endpoints that a request tries during an outage.
 const LAST_RESORTS: usize = 3;
 /// The number of endpoints that a request probes during an outage, if their probes are due.
@@ -49,16 +51,9 @@ impl Runtime {
         if outage.seen_at.get() == recoveries {
             return true;
         }
-        let may_work = |index: &usize| {
-            self.weights[*index] > 0
-                && self.endpoints[*index].exclusion() < Some(Exclusion::Unreachable)
-        };
-        let start = outage.position.get();
-        if let Some(index) = (start..self.endpoints.len()).chain(0..start).find(may_work) {
-            outage.position.set(index);
-            return false;
-        }
-        if self.weighted().next().is_none() || self.is_panic() {
+        let may_work =
+            |index: usize| self.endpoints[index].exclusion() < Some(Exclusion::Unreachable);
+        if self.search(may_work).is_some() || self.weighted().next().is_none() || self.is_panic() {
             return false;
         }
         let unreachable = self
@@ -71,6 +66,31 @@ impl Runtime {
             .replace(latest.map(|(_, endpoint)| Rc::clone(endpoint)).collect());
         outage.seen_at.set(recoveries);
         true
+    }
+
+    /// Returns a usable endpoint for a request that has tried several of a large service. Many are then down, and
+    /// the service's balancing would scan all of them for each attempt.
+    #[inline]
+    pub(super) fn after_failures(&self, tried: &[Rc<Endpoint>]) -> Option<Rc<Endpoint>> {
+        if tried.len() < BALANCED_MAX || !self.is_large() {
+            return None;
+        }
+        self.draw_among_many(tried).or_else(|| {
+            let best = self.priorities[*self.tiers.first()?.indexes.first()?];
+            let index = self.search(|index| {
+                let endpoint = &self.endpoints[index];
+                self.priorities[index] == best && !endpoint.is_excluded() && !is_in(endpoint, tried)
+            })?;
+            Some(Rc::clone(&self.endpoints[index]))
+        })
+    }
+
+    /// Returns the next endpoint with a weight that satisfies `is_wanted`, from where the last search has ended.
+    fn search(&self, is_wanted: impl Fn(usize) -> bool) -> Option<usize> {
+        let start = self.outage.position.get();
+        let mut indexes = (start..self.endpoints.len()).chain(0..start);
+        let found = indexes.find(|index| self.weights[*index] > 0 && is_wanted(*index));
+        found.inspect(|index| self.outage.position.set(*index))
     }
 
     /// Returns a last resort during an outage, and prefers one that is not in `tried`.
