@@ -308,8 +308,14 @@ async fn without_responses_the_datagrams_of_one_port_are_spread() {
         collectors.push(UdpSocket::bind("127.0.0.1:0").await.unwrap());
     }
     let addresses = Vec::from_iter(collectors.iter().map(|it| it.local_addr().unwrap()));
-    let site = Site::start(LOOPBACK, json!({"responses": 0}), &addresses).await;
+    let site = Site::start(LOOPBACK, json!({}), &addresses).await;
     let relay = site.client().await;
+    // The flow from before the change must not keep the relay.
+    relay.send(b"a line").await;
+    site.counts("raftgate_streams_active", 1).await;
+    let spreading = udp_route(&["udp"], json!({"responses": 0}));
+    site.write("udproutes/r", spreading.clone()).await;
+    site.counts("raftgate_streams_active", 0).await;
     for _ in 0..100 {
         relay.send(b"a line").await;
     }
@@ -322,7 +328,7 @@ async fn without_responses_the_datagrams_of_one_port_are_spread() {
     }
     site.counts("raftgate_streams_active", 4).await;
 
-    let stored = udp_route(&["udp"], json!({"responses": 0})).to_string();
+    let stored = spreading.to_string();
     let kind = raftgate_model::Kind::UdpRoute;
     assert_eq!(
         raftgate_model::schema::walk::feature_level(kind, stored.as_bytes()),

@@ -19,7 +19,7 @@ use tokio::task::{AbortHandle, spawn_local};
 use super::crowd::Seat;
 use super::limits::{self, Permits};
 use super::socket::{self, Ends};
-use super::{Port, SWEEP_INTERVAL, loops};
+use super::{Port, SWEEP_INTERVAL, loops, spreads};
 use crate::exchange::forward::overload::note_outcome;
 use crate::stream::Client;
 use crate::stream::connect::{AdmittedStream, admit_client, choose_endpoint};
@@ -228,7 +228,8 @@ impl Flow {
         let responses = rule.limits.as_ref().and_then(|limits| limits.responses);
         Ok(Box::new(Open {
             socket: Rc::new(socket),
-            in_flight: Upstreams::begin_request(&service, &endpoint),
+            // A lane says nothing about the load, because the datagrams are balanced one by one.
+            in_flight: Upstreams::begin_request(&service, &endpoint).filter(|_| lane.is_none()),
             service,
             endpoint,
             peer,
@@ -391,10 +392,10 @@ pub(super) fn sweep(port: &Port) {
     port.is_limit_reported.set(false);
     let (worker, listener) = (&port.worker, port.slot.listener());
     let table = worker.live.load();
-    let has_route = listener
-        .roles
-        .first()
-        .is_some_and(|own| table.find_stream(own, "").is_some());
+    let role = listener.roles.first();
+    let matched = role.and_then(|own| table.find_stream(own, ""));
+    let has_route = matched.is_some();
+    let is_spread = matched.is_some_and(|(matched, _)| spreads(&matched));
     let mut lost = HashMap::new();
     let mut ending_of = |open: &mut Open| {
         match (
@@ -426,6 +427,10 @@ pub(super) fn sweep(port: &Port) {
     };
     let ended = Vec::from_iter(port.flows.borrow().values().filter_map(|flow| {
         match &mut *flow.state.borrow_mut() {
+            // A busy sender would otherwise keep its one endpoint after the rule has changed.
+            State::Open(_) if is_spread && flow.lane.is_none() => {
+                Some((Rc::clone(flow), Ending::Closed))
+            }
             State::Open(open) => ending_of(open).map(|ending| (Rc::clone(flow), ending)),
             State::Opening(_) | State::Ended => None,
         }

@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftgate_table::Matched;
 use rustix::io::Errno;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -158,6 +159,12 @@ pub(crate) fn serve(
     }
 }
 
+/// Returns true if the rule balances each datagram on its own.
+fn spreads(matched: &Matched) -> bool {
+    let limits = matched.rule.rule.limits.as_ref();
+    limits.is_some_and(|limits| limits.responses == Some(0))
+}
+
 impl Port {
     fn buffer(&self) -> &RefCell<Buffer> {
         self.worker.udp.buffer.get_or_init(RefCell::default)
@@ -177,7 +184,7 @@ impl Port {
     fn next_lane(&self, ends: Ends) -> Option<Lane> {
         let table = self.worker.live.load();
         let (matched, _) = table.find_stream(self.slot.listener().roles.first()?, "")?;
-        if matched.rule.rule.limits.as_ref()?.responses != Some(0) {
+        if !spreads(&matched) {
             return None;
         }
         let service = choose_service(&self.worker, &matched, None).ok()?;
