@@ -27,6 +27,7 @@ use tokio::task::spawn_blocking;
 
 use super::admit::Admitted;
 use super::failover::as_received;
+use super::find_rule::body_bytes_max;
 use super::forward::within;
 use super::{Exchange, Incoming};
 use crate::message::error::ProxyError;
@@ -64,23 +65,25 @@ impl Exchange<'_> {
                     .await;
                 matched = self.find_rule_again(table, &request.head, admitted)?;
             }
-            // The rule that needed the fields may be absent from the request's table.
-            if matched.lacks_fields(&request.head.headers) {
-                read?;
+            let limit = body_bytes_max(&matched, admitted).unwrap_or(u64::MAX);
+            match read {
+                // The rule that needed the fields may be absent from the request's table.
+                Err(error) if matched.lacks_fields(&request.head.headers) => Err(error),
+                Ok(bytes) if bytes > limit => Err(ProxyError::of_body(BodyRefusal::TooLarge)),
+                _ => Ok(matched),
             }
-            Ok(matched)
         })
     }
 
     /// Reads the fields that `table` needs. Returns the version of that table in which to match, which is the current
-    /// table if its trial has ended meanwhile.
+    /// table if its trial has ended meanwhile, and the result of [`Exchange::read_fields`].
     async fn read_for(
         &mut self,
         table: Arc<Snapshot>,
         request: &mut Incoming,
         admitted: &Admitted<'_>,
         client: Option<IpAddr>,
-    ) -> (Arc<Snapshot>, Result<(), ProxyError>) {
+    ) -> (Arc<Snapshot>, Result<u64, ProxyError>) {
         let wanted = |table: &Snapshot, request: &Incoming| {
             let view = admitted.view(&request.head);
             WantedFields::of(
@@ -91,7 +94,7 @@ impl Exchange<'_> {
             )
         };
         let Some(fields) = wanted(&table, request) else {
-            return (table, Ok(()));
+            return (table, Ok(0));
         };
         let start = time::now();
         let mut read = self.read_fields(request, fields, client).await;
@@ -107,13 +110,14 @@ impl Exchange<'_> {
         (table, read)
     }
 
-    /// Adds the headers of the wanted fields. Even after an error, the request has its whole body.
+    /// Adds the headers of the wanted fields, and returns the [decompressed size](FoundFields::decompressed_bytes).
+    /// Even after an error, the request has its whole body.
     async fn read_fields(
         &self,
         request: &mut Incoming,
         mut wanted: WantedFields,
         client: Option<IpAddr>,
-    ) -> Result<(), ProxyError> {
+    ) -> Result<u64, ProxyError> {
         let headers = &mut request.head.headers;
         let format = BodyFormat::of(headers).map_err(ProxyError::of_body)?;
         let budgets = &self.connection.worker().budgets;
@@ -145,7 +149,10 @@ impl Exchange<'_> {
                 Ok(None) if is_too_large => Err(ProxyError::of_body(BodyRefusal::TooLarge)),
                 Ok(None) => find_fields(wanted, format, body.matched_pieces(), &account)
                     .await
-                    .and_then(|found| found.add_to(headers))
+                    .and_then(|found| {
+                        let bytes = found.decompressed_bytes;
+                        found.add_to(headers).map(|()| bytes)
+                    })
                     .map_err(ProxyError::of_body),
                 Ok(Some(_)) => Err(ProxyError::no_room_for_body()),
                 Err(BodyError::Broken(error)) => Err(ProxyError::body_unread(&error)),

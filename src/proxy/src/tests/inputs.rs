@@ -257,5 +257,6 @@ fn a_target_may_be_almost_as_long_as_the_headers() {
                 assert_eq!(status(&gateway.request(&request)), expected, "{length}");
             }
         }
+        assert_eq!(status(&gateway.get(&"/|".repeat(17_000))), 414);
     }
 }

@@ -52,7 +52,11 @@ fn a_compressed_body_is_matched_like_the_plain_one_and_forwarded_unchanged() {
         let closing = OK.replace("OK\r\n", "OK\r\nConnection: close\r\n");
         stream.write_all(closing.as_bytes()).unwrap();
     });
-    let gateway = gateway(&backend);
+    let mut gateway = gateway(&backend);
+    // Its higher limit lets the gateway read more than the first rule allows.
+    let condition = json!({"body": [{"field": "model", "value": "other"}]});
+    let other = json!({"rules": [{"matches": [condition], "backendRefs": [{"name": "s"}]}]});
+    gateway.put(&[(Route, "other", other)]);
     let send = |coding: &str, body: &[u8]| {
         let mut client = gateway.connect();
         let length = body.len();

@@ -79,7 +79,8 @@ fn the_windows_of_http2_share_a_budget_and_idle_connections_return_theirs() {
     let _silent = silence(&mut gateway);
     let (mut wires, windows): (Vec<_>, Vec<_>) = (0..300).map(|_| upload(&gateway)).unzip();
     assert!(windows[0] > MIB, "{windows:?}");
-    assert!(windows.iter().sum::<u64>() <= 300 * 64 * KIB + 8 * MIB);
+    assert!(windows.iter().sum::<u64>() <= 300 * 128 * KIB + 8 * MIB);
+    assert!(windows[299] >= 128 * KIB, "a second upload has room");
 
     let cancel = frame(super::frames::RST_STREAM, 0, 1, &8_u32.to_be_bytes());
     wires[0].send(&[frame(SETTINGS, ACK, 0, &[]), cancel].concat());
@@ -162,6 +163,7 @@ fn unread_responses_are_closed_only_while_memory_is_short() {
     quiet.send("GET /small HTTP/1.1\r\nHost: a\r\n\r\n");
     assert_eq!(status(&quiet.response()), 200);
     assert_eq!(ended(&gateway, "memory"), 70);
+    assert!(!gateway.metrics.render().contains("connection_terminated"));
     let reported = gateway.live.troubles().recent(Event::MemoryLimit);
     assert_eq!(reported[0].1, "127.0.0.1");
 

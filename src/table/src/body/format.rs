@@ -8,9 +8,6 @@ use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 
 use super::BodyRefusal;
 
-/// The base-2 logarithm of the largest zstd window that HTTP allows (RFC 9659).
-const ZSTD_WINDOW_LOG_MAX: u32 = 23;
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Coding {
     Gzip,
@@ -124,11 +121,8 @@ impl Coding {
     fn decoder(self, sent: &[u8]) -> io::Result<Box<dyn Read + '_>> {
         match self {
             Coding::Gzip => Ok(Box::new(MultiGzDecoder::new(sent))),
-            Coding::Zstd => {
-                let mut decoder = zstd::Decoder::with_buffer(sent)?;
-                decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
-                Ok(Box::new(decoder))
-            }
+            // A large window is only reserved. The decoder touches no more of it than it has output.
+            Coding::Zstd => Ok(Box::new(zstd::Decoder::with_buffer(sent)?)),
         }
     }
 }

@@ -75,7 +75,11 @@ pub struct WantedFields {
 
 /// The headers that have the values of the [`WantedFields`].
 #[derive(Debug)]
-pub struct FoundFields(Vec<(HeaderName, HeaderValue)>);
+pub struct FoundFields {
+    headers: Vec<(HeaderName, HeaderValue)>,
+    /// The size of the body after its decompression, or 0 if it is not compressed.
+    pub decompressed_bytes: u64,
+}
 
 impl Snapshot {
     /// Returns true if a rule of this table or of a trial tests the client's address or the body.
@@ -177,10 +181,12 @@ impl WantedFields {
             Subject::Header(_) | Subject::Address => None,
         };
         let pointers = Vec::from_iter(self.names.iter().filter_map(pointer));
+        let mut decompressed_bytes = 0;
         let values = if sent.is_empty() || format.is_multipart(sent) {
             vec![None; pointers.len()]
         } else {
             let plain = format.decompress(sent, self.bytes_max)?;
+            decompressed_bytes = plain.as_ref().map_or(0, Vec::len) as u64;
             let body = plain.as_deref().unwrap_or(sent);
             // A backend may also ignore the coding.
             let mut readings = plain.as_deref().into_iter().chain([sent]);
@@ -192,7 +198,10 @@ impl WantedFields {
             json::values(body, &pointers)?
         };
         let encoded = values.iter().map(|value| Subject::encode(value.as_deref()));
-        Ok(FoundFields(self.names.into_iter().zip(encoded).collect()))
+        Ok(FoundFields {
+            headers: self.names.into_iter().zip(encoded).collect(),
+            decompressed_bytes,
+        })
     }
 }
 
@@ -203,7 +212,7 @@ impl FoundFields {
     ///
     /// Fails if the request has no room for them.
     pub fn add_to(self, headers: &mut HeaderMap) -> Result<(), BodyRefusal> {
-        for (name, value) in self.0 {
+        for (name, value) in self.headers {
             headers
                 .try_insert(name, value)
                 .map_err(|_| BodyRefusal::TooLarge)?;

@@ -50,7 +50,10 @@ use super::{Downstream, Phase, Protocol};
 const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
 /// The bytes of bodies from which a connection gets a wider window, so that one stalled request blocks no other.
 const WIDENED_AFTER_BYTES: usize = 16 * 1024;
-/// That window. The windows of requests stay small, because more tiny frames would exceed [`SMALL_FRAMES_MAX`].
+/// That window if the node's budget has no room.
+const WINDOW_BYTES_MIN: u32 = 2 * STREAM_WINDOW_BYTES;
+/// That window otherwise. The windows of requests stay small, because more tiny frames would exceed
+/// [`SMALL_FRAMES_MAX`].
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 /// The window of a connection whose client sends large frames. Each request then gets three eighths of it.
 const UPLOAD_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
@@ -279,6 +282,7 @@ where
 #[derive(Default)]
 struct Windows {
     widening: Widening,
+    has_grown: bool,
     /// The window for each request, until the client has been told.
     unannounced: Option<u32>,
 }
@@ -296,11 +300,13 @@ impl Windows {
         } else {
             CONNECTION_WINDOW_BYTES
         };
-        let widened = self.widening.widen(connection, wanted);
-        if let Some(bytes) = widened {
-            requests.set_target_window_size(bytes);
-            self.unannounced = has_upload.then_some(bytes / 8 * 3);
+        let granted = self.widening.widen(connection, wanted);
+        if let Some(bytes) = granted.filter(|_| has_upload) {
+            self.unannounced = Some(bytes / 8 * 3);
         }
+        let is_first = !std::mem::replace(&mut self.has_grown, true);
+        let widened = granted.or(is_first.then_some(WINDOW_BYTES_MIN));
+        widened.inspect(|bytes| requests.set_target_window_size(*bytes));
         // This fails until the client has acknowledged the earlier settings.
         let announce = |bytes: &mut u32| requests.set_initial_window_size(*bytes).is_ok();
         self.unannounced.take_if(announce).or(widened).is_some()

@@ -147,6 +147,11 @@ impl ExchangeRecord {
     pub(crate) fn note_ended_for(&mut self, cause: Cause) {
         let (error, status, side) = match cause {
             Cause::Drained => return self.note_awaited(Awaited::Nobody),
+            // A client that does not read must not make a route or a revision look broken.
+            Cause::Memory if self.connection.is_clients_turn() => {
+                self.note_cut_off("connection_terminated", 408, Side::Client);
+                return self.note_error_detail(cause.text());
+            }
             Cause::Revoked => ("http_request_denied", 401, Side::Policy),
             Cause::Forced | Cause::Outlasted | Cause::Memory => {
                 ("connection_terminated", 503, Side::Gateway)

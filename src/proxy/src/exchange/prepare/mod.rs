@@ -15,6 +15,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, Version, request};
 use hyper::body::Body;
 use raftgate_model::client_info::is_consumer_claim;
 use raftgate_model::cookies;
+use raftgate_model::head_size;
 use raftgate_model::spec::Filter;
 use raftgate_table::{Matched, is_grpc};
 use raftgate_upstream::ClientBody;
@@ -396,16 +397,20 @@ fn with_query(uri: &Uri, query: &str) -> Result<Uri, ProxyError> {
 
 /// Returns the origin-form target for the backend. The query is unchanged.
 fn target(uri: &Uri, new_path: Option<Cow<'_, str>>) -> Result<Uri, ProxyError> {
-    let invalid = |_| ProxyError::configuration("the rewritten path is not valid");
+    let parse = |target: String| {
+        if target.len() > head_size::target_bytes_max(usize::MAX) {
+            return Err(ProxyError::target_too_long());
+        }
+        PathAndQuery::try_from(target)
+            .map_err(|_| ProxyError::configuration("the rewritten path is not valid"))
+    };
     let path_and_query = match (new_path, uri.query()) {
         (None, _) => uri
             .path_and_query()
             .cloned()
             .unwrap_or_else(|| PathAndQuery::from_static("/")),
-        (Some(path), None) => PathAndQuery::try_from(path.into_owned()).map_err(invalid)?,
-        (Some(path), Some(query)) => {
-            PathAndQuery::try_from(format!("{path}?{query}")).map_err(invalid)?
-        }
+        (Some(path), None) => parse(path.into_owned())?,
+        (Some(path), Some(query)) => parse(format!("{path}?{query}"))?,
     };
     Ok(Uri::from(path_and_query))
 }

@@ -104,6 +104,12 @@ impl ProxyError {
         ProxyError::of_client(refusal.status(), refusal.detail())
     }
 
+    /// Returns 414 for a target that has grown beyond any limit.
+    pub(crate) fn target_too_long() -> ProxyError {
+        let detail = "the request target is too long after its escaping or rewriting";
+        ProxyError::of_client(StatusCode::URI_TOO_LONG, detail)
+    }
+
     /// Returns 503 for a body that exceeds the budget for matching, or its client's share of it.
     pub(crate) fn no_room_for_body() -> ProxyError {
         let detail = "too many request bodies are being read; try again later";
