@@ -22,8 +22,8 @@ use raftgate_table::body::{BodyFormat, BodyRefusal, FoundFields, WantedFields};
 use raftgate_table::policy::client_address;
 use raftgate_table::{Matched, Snapshot};
 use raftgate_upstream::wire::Trailers;
-use raftgate_upstream::{BodyError, ClientBody, Payer, RequestBody};
-use tokio::task::spawn_blocking;
+use raftgate_upstream::{BodyError, ClientBody, Payer, RequestBody, Shortage};
+use tokio::task::{spawn_blocking, spawn_local, yield_now};
 
 use super::admit::Admitted;
 use super::failover::as_received;
@@ -37,6 +37,8 @@ use crate::message::header_set::HeaderSet;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The size up to which a worker parses a body itself. That takes it less than half a millisecond.
 const INLINE_BYTES_MAX: usize = 32 * 1024;
+/// The number of a body's pieces, each of up to 64 KiB, that a worker receives before it serves other requests.
+const PIECES_PER_TURN: usize = 4;
 
 impl Exchange<'_> {
     /// Computes the headers that the rules of `table` need, and then finds the rule.
@@ -145,7 +147,7 @@ impl Exchange<'_> {
                 is_too_large = !is_multipart && length_min > bytes_max;
                 is_multipart || is_too_large
             };
-            match poll_fn(|cx| body.poll_buffer_until(cx, &mut is_enough)).await {
+            match receive(&body, &mut is_enough).await {
                 Ok(None) if is_too_large => Err(ProxyError::of_body(BodyRefusal::TooLarge)),
                 Ok(None) => find_fields(wanted, format, body.matched_pieces(), &account)
                     .await
@@ -163,6 +165,28 @@ impl Exchange<'_> {
         let result = within(self.connection, deadline, pin!(reading)).await;
         request.body = as_received(body);
         result.unwrap_or_else(|| Err(ProxyError::request_timeout()))
+    }
+}
+
+/// Works like [`RequestBody::poll_buffer_until`], but lets the worker serve others while a fast client sends.
+async fn receive(
+    body: &RequestBody,
+    mut is_enough: impl FnMut(&[u8], u64) -> bool,
+) -> Result<Option<Shortage>, BodyError> {
+    loop {
+        let mut pieces = 0;
+        let mut is_done = false;
+        let mut stops = |start: &[u8], length_min| {
+            pieces += 1;
+            is_done = is_enough(start, length_min);
+            is_done || pieces == PIECES_PER_TURN
+        };
+        let shortage = poll_fn(|cx| body.poll_buffer_until(cx, &mut stops)).await?;
+        if is_done || pieces < PIECES_PER_TURN {
+            return Ok(shortage);
+        }
+        // hyper would poll a plain yield again before the worker has looked at its other sockets.
+        drop(spawn_local(yield_now()).await);
     }
 }
 
@@ -194,6 +218,23 @@ mod tests {
     use raftgate_upstream::Budgets;
 
     use super::*;
+
+    #[tokio::test]
+    async fn other_tasks_run_while_a_fast_client_sends() {
+        let budgets = Arc::new(Budgets::new(Settings::default(), 0));
+        let frames = (0..100).map(|_| Ok(http_body::Frame::data(Bytes::from_static(b"a"))));
+        let frames = http_body_util::StreamBody::new(futures_util::stream::iter(frames));
+        let body = RequestBody::new(ClientBody::adapted(frames), || Trailers::OfHead, None);
+        let body = body.for_matching(Payer::of_client(&budgets, [10, 0, 0, 1].into()));
+        let test = async {
+            let mut receiving = pin!(receive(&body, |_, _| false));
+            assert!((0..16).all(|_| receiving.as_mut().now_or_never().is_none()));
+            assert_eq!(body.matched_pieces().concat().len(), PIECES_PER_TURN);
+            assert!(receiving.await.unwrap().is_none());
+            assert_eq!(body.matched_pieces().concat().len(), 100);
+        };
+        tokio::task::LocalSet::new().run_until(test).await;
+    }
 
     #[tokio::test]
     async fn a_worker_parses_only_short_plain_bodies_itself() {
