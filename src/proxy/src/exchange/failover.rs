@@ -19,6 +19,7 @@ use raftgate_table::{AttachedPolicy, Attachment};
 use raftgate_upstream::wire::Trailers;
 use raftgate_upstream::{Budgets, ClientBody, Keep, RequestBody};
 
+use super::paced::Paced;
 use super::respond::Reply;
 use super::{Dispatch, Exchange, Incoming};
 use crate::message::error::ProxyError;
@@ -98,7 +99,7 @@ pub(super) fn as_received(body: RequestBody) -> ClientBody {
     if body.is_end_stream() {
         return ClientBody::Empty;
     }
-    ClientBody::adapted(body.map_err(|_| h2::Reason::CANCEL.into()))
+    ClientBody::adapted(Paced::new(body).map_err(|_| h2::Reason::CANCEL.into()))
 }
 
 /// Returns the policies that may change the request. Those of a failed service only guard it.

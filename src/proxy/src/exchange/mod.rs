@@ -34,6 +34,7 @@ mod find_rule;
 mod finish;
 pub(crate) mod forward;
 mod grpc_web;
+mod paced;
 mod pass;
 pub(crate) mod policies;
 pub(super) mod prepare;
