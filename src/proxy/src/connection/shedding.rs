@@ -27,7 +27,7 @@ const MEBIBYTE: u64 = 1024 * 1024;
 const PLAIN_BYTES: u64 = 16 * 1024;
 /// The estimated memory of an exchange whose body waits for its reader.
 pub(super) const STALLED_BYTES: u64 = 96 * 1024;
-/// The bytes that each tick adds for the growth that nobody reports, such as that of uploads.
+/// The bytes that each tick adds for unreported growth, such as that of uploads.
 pub(crate) const TICK_BYTES: u64 = 8 * MEBIBYTE;
 /// The memory that stays free for the pages of the program, and for the growth between two checks.
 const RESERVE_BYTES: u64 = 64 * MEBIBYTE;

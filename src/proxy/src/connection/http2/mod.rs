@@ -283,7 +283,7 @@ where
 struct Windows {
     widening: Widening,
     has_grown: bool,
-    /// The window for each request, until the client has been told.
+    /// The window for each request, until h2 has accepted it as a setting.
     unannounced: Option<u32>,
 }
 
