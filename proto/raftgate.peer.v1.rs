@@ -695,6 +695,138 @@ pub struct ShareCountsResponse {
     pub keys: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SharePlacesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<Header>,
+    /// A random ID of the sender's process.
+    #[prost(fixed64, tag = "2")]
+    pub process: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub reports: ::prost::alloc::vec::Vec<PlaceReport>,
+    #[prost(message, repeated, tag = "4")]
+    pub grants: ::prost::alloc::vec::Vec<PlaceGrant>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SharePlacesResponse {}
+/// A node's use of one pool: the places of a service with `capacity`, or those of a key of `concurrency`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlaceReport {
+    /// The pool, identified by a hash that is the same on all members.
+    #[prost(fixed64, tag = "1")]
+    pub pool: u64,
+    /// The time on the sender's own clock, in microseconds. A grant repeats it.
+    #[prost(uint64, tag = "2")]
+    pub sent_at: u64,
+    /// The pool's places as the sender sees them, or 0 if the arbiter learns their number.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    /// Whether the pool belongs to a key of `concurrency`.
+    #[prost(bool, tag = "4")]
+    pub is_of_caller: bool,
+    /// The requests that have a place.
+    #[prost(uint32, tag = "5")]
+    pub open: u32,
+    /// The requests that wait for a place.
+    #[prost(uint32, tag = "6")]
+    pub waiting: u32,
+    /// The highest sum of both since the previous report.
+    #[prost(uint32, tag = "7")]
+    pub peak: u32,
+    /// The open and waiting requests by caller.
+    #[prost(message, repeated, tag = "8")]
+    pub demands: ::prost::alloc::vec::Vec<PlaceDemand>,
+    /// The open requests by endpoint.
+    #[prost(map = "fixed64, uint32", tag = "9")]
+    pub endpoints: ::std::collections::HashMap<u64, u32>,
+    /// The seconds for which requests have waited without any of them getting a place.
+    #[prost(float, tag = "10")]
+    pub stalled_seconds: f32,
+    /// The age of the newest waiting request.
+    #[prost(float, tag = "11")]
+    pub newest_seconds: f32,
+    /// The events since the previous report.
+    #[prost(message, optional, tag = "12")]
+    pub progress: ::core::option::Option<PlaceProgress>,
+    /// The grant that the sender applies, without its endpoints. A new arbiter continues from it.
+    #[prost(message, optional, tag = "13")]
+    pub grant: ::core::option::Option<PlaceGrant>,
+}
+/// The requests of one caller, or those of all further callers with one priority.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlaceDemand {
+    /// A hash of the caller, or 0 for the further callers.
+    #[prost(fixed64, tag = "1")]
+    pub caller: u64,
+    /// 0 is High, 1 is Normal, and 2 is Low.
+    #[prost(uint32, tag = "2")]
+    pub priority: u32,
+    #[prost(uint32, tag = "3")]
+    pub callers: u32,
+    #[prost(uint32, tag = "4")]
+    pub requests: u32,
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct PlaceProgress {
+    /// The requests that got a place.
+    #[prost(uint32, tag = "1")]
+    pub admitted: u32,
+    /// The requests whose client or rule gave up in the queue.
+    #[prost(uint32, tag = "2")]
+    pub left_queue: u32,
+    /// The requests that have waited for `maxWait`, or have found the queue full.
+    #[prost(uint32, tag = "3")]
+    pub shed: u32,
+    /// The requests whose client or rule gave up at the backend.
+    #[prost(uint32, tag = "4")]
+    pub left_backend: u32,
+    /// The requests that the backend has finished.
+    #[prost(uint32, tag = "5")]
+    pub completed: u32,
+    /// The sum of their times in seconds, that of the logarithms, and that of the squared logarithms.
+    #[prost(double, tag = "6")]
+    pub seconds: f64,
+    #[prost(double, tag = "7")]
+    pub log_seconds: f64,
+    #[prost(double, tag = "8")]
+    pub log_squares: f64,
+}
+/// A node's share of one pool.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlaceGrant {
+    #[prost(fixed64, tag = "1")]
+    pub pool: u64,
+    /// The receiver's process, or 0 for a message that only announces a full pool.
+    #[prost(fixed64, tag = "2")]
+    pub process: u64,
+    /// The `sent_at` of the receiver's latest report, from which the grant's lifetime counts.
+    #[prost(uint64, tag = "3")]
+    pub report_sent_at: u64,
+    /// A number that rises with each grant of this arbiter.
+    #[prost(uint64, tag = "4")]
+    pub number: u64,
+    #[prost(uint32, tag = "5")]
+    pub places: u32,
+    /// The places of the whole pool, or 0 while a pool that learns has no limit.
+    #[prost(uint32, tag = "6")]
+    pub limit: u32,
+    /// Whether the pool is so overloaded that no node may exceed its share by one.
+    #[prost(bool, tag = "7")]
+    pub is_full: bool,
+    /// Whether another node waits for a place.
+    #[prost(bool, tag = "8")]
+    pub is_wanted: bool,
+    #[prost(bool, tag = "9")]
+    pub is_newest_first: bool,
+    /// The open requests of the other nodes, and the places that those nodes may use.
+    #[prost(uint32, tag = "10")]
+    pub open_elsewhere: u32,
+    #[prost(uint32, tag = "11")]
+    pub booked_elsewhere: u32,
+    /// The open requests of the other nodes by endpoint, if the pool is full.
+    #[prost(map = "fixed64, uint32", tag = "12")]
+    pub endpoints: ::std::collections::HashMap<u64, u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RenewEndpointsRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<Header>,
@@ -1437,6 +1569,31 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("raftgate.peer.v1.Peer", "ShareCounts"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sends a node's demand for places to their arbiter, or the arbiter's grants to a node.
+        pub async fn share_places(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SharePlacesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SharePlacesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/raftgate.peer.v1.Peer/SharePlaces",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("raftgate.peer.v1.Peer", "SharePlaces"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Renews registered endpoints at the leader.
         pub async fn renew_endpoints(
             &mut self,
@@ -1702,6 +1859,14 @@ pub mod peer_server {
             request: tonic::Request<super::ShareCountsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ShareCountsResponse>,
+            tonic::Status,
+        >;
+        /// Sends a node's demand for places to their arbiter, or the arbiter's grants to a node.
+        async fn share_places(
+            &self,
+            request: tonic::Request<super::SharePlacesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SharePlacesResponse>,
             tonic::Status,
         >;
         /// Renews registered endpoints at the leader.
@@ -2504,6 +2669,49 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ShareCountsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/raftgate.peer.v1.Peer/SharePlaces" => {
+                    #[allow(non_camel_case_types)]
+                    struct SharePlacesSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::SharePlacesRequest>
+                    for SharePlacesSvc<T> {
+                        type Response = super::SharePlacesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SharePlacesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::share_places(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SharePlacesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

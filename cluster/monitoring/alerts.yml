@@ -326,6 +326,12 @@ groups:
         annotations:
           summary: "A service fails, and its fallback gets the requests"
           remedy: docs/guides/failover.md
+      - alert: RaftgateServiceOverloaded
+        expr: max by (job, service) (raftgate_service_overloaded) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Clients give up in the queue of service {{ $labels.service }}"
+          remedy: docs/guides/overload.md
       - alert: RaftgateQuotaFull
         expr: max by (job) (raftgate_quotas_full) > 0
         labels: {severity: warning}

@@ -9,7 +9,7 @@ use toml::{Table, Value};
 const LAYERS: [&[&str]; 11] = [
     &["features", "testing", "model"],
     &["base", "api", "ingress"],
-    &["observe", "script"],
+    &["observe", "overload", "script"],
     &["config"],
     &["identity"],
     &["table", "raft", "ctl"],

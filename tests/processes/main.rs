@@ -56,6 +56,7 @@ mod namespaces;
 mod openapi;
 mod operating;
 mod output;
+mod overload;
 mod overview;
 mod policies;
 mod probes;

@@ -75,6 +75,28 @@ spec:
                     type: boolean
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              capacity:
+                description: The number of requests that the backend serves at a time. All nodes share it, and further requests wait in a fair queue. `{}` learns the number.
+                nullable: true
+                properties:
+                  countStreams:
+                    description: 'Whether a WebSocket, an event stream or a gRPC stream occupies a worker until it ends, and not only until its response headers. Default: `false`.'
+                    type: boolean
+                  maxWait:
+                    description: 'The time after which a request leaves the queue with 503. Type: duration, 10ms to 5m. Default: `"10s"`.'
+                    type: string
+                  perEndpoint:
+                    description: The number of workers or threads of each endpoint.
+                    maximum: 1000000
+                    minimum: 1
+                    type: integer
+                  total:
+                    description: The number of requests that all endpoints together serve at a time, for example because they share a database.
+                    maximum: 1000000
+                    minimum: 1
+                    type: integer
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               closeWhenDown:
                 description: For `tcp`. Whether open connections are reset if their endpoint is removed or stops being healthy.
                 type: boolean
@@ -302,8 +324,9 @@ spec:
                     description: 'The key of `ConsistentHash`: `address`, `host`, `path`, `consumer`, `header:NAME`, `cookie:NAME`, `query:NAME`, `capture:NAME` or `claim:NAME`.'
                     type: string
                   policy:
-                    description: 'The algorithm, which respects the weights. Default: `"RoundRobin"`.'
+                    description: 'The algorithm, which respects the weights. Default: `"LeastOpen"`.'
                     enum:
+                    - LeastOpen
                     - RoundRobin
                     - LeastRequest
                     - PeakEwma
@@ -444,9 +467,10 @@ spec:
     name: spec
   - expression: |-
       {
-        "spec": "targetRefs protocol tls proxyProtocol closeWhenDown hostHeader fallback retryBuffer waitForEndpoint buffering credentials grpcWeb loadBalancing connectTimeout healthCheck limits breaker",
+        "spec": "targetRefs protocol tls proxyProtocol closeWhenDown hostHeader fallback retryBuffer waitForEndpoint buffering credentials grpcWeb loadBalancing connectTimeout healthCheck capacity limits breaker",
         "spec.breaker": "errorPercent window minRequests openFor probes",
         "spec.buffering": "requests responses",
+        "spec.capacity": "perEndpoint total maxWait countStreams",
         "spec.credentials": "headers allowRegistrations forHealthCheck",
         "spec.credentials.headers": "*",
         "spec.credentials.headers.*": "secretKeyRef",

@@ -742,6 +742,40 @@ spec:
                     x-kubernetes-int-or-string: true
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              concurrency:
+                description: A limit on the open requests of each caller, which all nodes share.
+                nullable: true
+                properties:
+                  by:
+                    description: 'The attributes to count by, as in `rateLimit`. With `[]`, all requests share one count. Default: `["address"]`.'
+                    items:
+                      type: string
+                    maxItems: 8
+                    nullable: true
+                    type: array
+                  groups:
+                    additionalProperties:
+                      properties:
+                        requests:
+                          description: The number of requests that may be open at a time. Further requests get 429.
+                          maximum: 1000000
+                          minimum: 1
+                          type: integer
+                      required:
+                      - requests
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: Separate limits for groups of consumers or tokens, by name. A caller in several groups gets the highest of their limits.
+                    type: object
+                  requests:
+                    description: The number of requests that may be open at a time. Further requests get 429.
+                    maximum: 1000000
+                    minimum: 1
+                    type: integer
+                required:
+                - requests
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               cors:
                 description: The cross-origin requests that browsers may send.
                 nullable: true
@@ -908,6 +942,28 @@ spec:
                 maxItems: 1024
                 nullable: true
                 type: array
+              priority:
+                description: The order in which requests leave the queue of a service that is at its limit.
+                nullable: true
+                properties:
+                  groups:
+                    additionalProperties:
+                      enum:
+                      - High
+                      - Normal
+                      - Low
+                      type: string
+                    description: The priorities of groups of consumers or tokens, by name. A caller in several groups gets the highest of their priorities.
+                    type: object
+                  level:
+                    description: 'The priority of callers that are in none of the groups. Default: `"Normal"`.'
+                    enum:
+                    - High
+                    - Normal
+                    - Low
+                    type: string
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               quota:
                 description: An amount for each caller, which outlasts edits and restarts.
                 nullable: true
@@ -1555,7 +1611,7 @@ spec:
     name: spec
   - expression: |-
       {
-        "spec": "targetRefs enabled appliesTo addresses respond rateLimit quota authentication externalAuth access limits script cache cors securityHeaders compression errorPages requestHeaderModifier responseHeaderModifier telemetry intended offeredTo",
+        "spec": "targetRefs enabled appliesTo addresses respond rateLimit concurrency priority quota authentication externalAuth access limits script cache cors securityHeaders compression errorPages requestHeaderModifier responseHeaderModifier telemetry intended offeredTo",
         "spec.access": "allow",
         "spec.access.allow": "groups consumers methods claims",
         "spec.access.allow.claims": "*",
@@ -1623,6 +1679,10 @@ spec:
         "spec.compression": "encodings minSize contentTypes",
         "spec.compression.contentTypes": "",
         "spec.compression.encodings": "",
+        "spec.concurrency": "requests by groups",
+        "spec.concurrency.by": "",
+        "spec.concurrency.groups": "*",
+        "spec.concurrency.groups.*": "requests",
         "spec.cors": "allowOrigins allowCredentials allowMethods allowHeaders exposeHeaders maxAge",
         "spec.cors.allowHeaders": "",
         "spec.cors.allowMethods": "",
@@ -1638,6 +1698,8 @@ spec:
         "spec.intended": "",
         "spec.limits": "maxRequestBody",
         "spec.offeredTo": "",
+        "spec.priority": "level groups",
+        "spec.priority.groups": "*",
         "spec.quota": "limit per timeZone by groups cost maxInFlight",
         "spec.quota.cost": "header tokens",
         "spec.quota.cost.tokens": "includeUsage",

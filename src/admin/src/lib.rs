@@ -251,7 +251,11 @@ pub fn router(admin: AdminState, options: ServingOptions, runtime: Handle) -> (R
 fn share(admin: AdminState, mut options: ServingOptions) -> Arc<Shared> {
     let refusals = admin.metrics.admin_refusals.clone();
     let audit = Audit::new(options.audit_file.take(), refusals, options.has_restarted);
-    let checks = Checks::new(Arc::clone(&admin.issuer_keys), Arc::clone(&admin.limits));
+    let checks = Checks::new(
+        Arc::clone(&admin.issuer_keys),
+        Arc::clone(&admin.limits),
+        Arc::clone(admin.endpoints.places()),
+    );
     let AdminState {
         cluster,
         live,

@@ -43,6 +43,23 @@ pub struct ServiceEndpoints {
     pub sampled: BTreeMap<String, EndpointSamples>,
     /// The marks that have not ended.
     pub marks: Vec<Mark>,
+    /// The service's queue on this node, if it has `capacity` or `limits`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<Queue>,
+}
+
+/// The queue of a service on one node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Queue {
+    /// The number of requests that all nodes together may have at the backend, or null without such a limit.
+    pub limit: Option<u32>,
+    /// The number of this node's requests at the backend, including those whose client has left.
+    pub open: u32,
+    /// The number of this node's requests that wait for a place.
+    pub waiting: u32,
+    /// The mean time of the latest requests in the queue, whether or not they got a place, in seconds.
+    pub wait_seconds: f64,
 }
 
 /// An endpoint's responses to sampled requests whose method, host and path have usually succeeded in the last hour.

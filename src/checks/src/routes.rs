@@ -98,7 +98,7 @@ fn captures(change: &Change, found: &mut Findings) -> Option<()> {
             for (policy, path) in
                 policies.flat_map(|policy| rule.matches.iter().map(move |one| (policy, &one.path)))
             {
-                let mut keys = policy.spec.rate_limit.iter().flat_map(|limit| &limit.by);
+                let mut keys = policy.spec.limit_keys();
                 let missing =
                     keys.find(|key| matches!(key, LimitKey::Capture(name) if !has(path, name)));
                 if let Some(LimitKey::Capture(name)) = missing {

@@ -192,6 +192,7 @@ impl Route<'_> {
                 let is_limit = policy.spec().is_some_and(|spec| {
                     (spec.addresses.is_some()
                         || spec.rate_limit.is_some()
+                        || spec.concurrency.is_some()
                         || spec.respond.is_some())
                         && spec.listeners.iter().any(|name| name == ALL_LISTENERS)
                 });

@@ -39,6 +39,7 @@ pub use super::kinds::policy::cache::{CacheSettings, is_never_cached};
 pub use super::kinds::policy::cache_key::{KeySettings, NameFilter};
 pub use super::kinds::policy::compression::{Compression, ContentCoding};
 pub use super::kinds::policy::error_pages::ErrorPage;
+pub use super::kinds::policy::fairness::{Concurrency, Priorities, Priority};
 pub use super::kinds::policy::guard::{Guard, may_be_guard};
 pub use super::kinds::policy::jwk::{Jwk, JwkError, KeyMaterial};
 pub use super::kinds::policy::jwt::*;
@@ -71,7 +72,9 @@ pub use super::kinds::service::credentials::BackendCredentials;
 pub use super::kinds::service::failover::Failover;
 pub use super::kinds::service::health_check::*;
 pub use super::kinds::service::options::{Fallback, Files, ProxyVersion, socket_path};
-pub use super::kinds::service::overload::{BreakerPolicy, Limits, OverloadPolicy};
+pub use super::kinds::service::overload::{
+    BreakerPolicy, Capacity, Limits, OverloadPolicy, Workers,
+};
 pub use super::kinds::service::parse::tls::check_bundle;
 pub use super::kinds::service::registration::Registration;
 pub use super::kinds::service::schemes::split_url;

@@ -46,7 +46,7 @@ pub use otlp::{
     Call, ExportKeys, ExportSettings, LoadTls, OtlpProtocol, Propagator, Propagators, Sampler,
     Signal, Span, Step, StepKind, TlsFiles, Trace, TraceOptions, Traces, TracesError, Variables,
 };
-pub use outcome::{CLIENT_LEFT, RequestOutcome, RequestResult, Side};
+pub use outcome::{CLIENT_LEFT, OVERLOADED, RequestOutcome, RequestResult, Side};
 pub use recent_errors::{ErrorExample, ErrorGroup, ErrorKind, ErrorOrigins};
 pub use records::RequestRecords;
 pub use request_metrics::RequestMetrics;

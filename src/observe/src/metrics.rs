@@ -79,6 +79,7 @@ macro_rules! families {
             pub counted_consumers: CountedRoutes,
             pub(super) named_routes: Arc<NamedRoutes>,
             pub(super) traffic: Arc<std::sync::Mutex<Traffic>>,
+            pub(super) durations: Arc<super::traffic::durations::Recorder>,
             pub(super) failing_scripts: Arc<FailingPolicies>,
             pub(super) failing_logins: Arc<FailingPolicies>,
             pub(super) export: Arc<super::otlp::CurrentExport>,
@@ -95,7 +96,7 @@ macro_rules! families {
                 let [timed_routes, counted_consumers] = [TIMED_ROUTES_MAX; 2].map(CountedRoutes::with_names);
                 Metrics {
                     registry, timed_routes, counted_consumers, counted_routes: Default::default(),
-                    named_routes: Arc::default(), traffic: Arc::default(),
+                    named_routes: Arc::default(), traffic: Arc::default(), durations: Arc::default(),
                     failing_scripts: Arc::default(), export: Arc::default(),
                     created: raftgate_base::time::wall(),
                     sampling: Arc::default(),
@@ -217,13 +218,23 @@ families! {
     discovery_last_success: GaugeVec = "raftgate_discovery_last_success_timestamp_seconds" ["source"];
     /// Failed registry queries.
     discovery_errors: CounterVec = "raftgate_discovery_errors_total" ["source"];
-    /// Requests rejected because of a service's `limits` or `breaker`. `limit` is requests,
+    /// Requests rejected because of a service's `capacity`, `limits` or `breaker`. `limit` is capacity, requests,
     /// connections or breaker.
     limit_exceeded: CounterVec = "raftgate_limit_exceeded_total" ["service", "limit"];
+    /// Requests that all nodes together may have at a service with `capacity`. A service that learns has a series only
+    /// while it has a limit.
+    service_limit: GaugeVec = "raftgate_service_limit" ["service"];
+    /// This node's requests for a service with `capacity` or `limits`. `state` is open (at the backend) or waiting (in
+    /// the queue).
+    service_requests: GaugeVec = "raftgate_service_requests" ["service", "state"];
+    /// Time in a service's queue, of the requests that have had to wait for a place.
+    queue_duration: HistogramVec = "raftgate_queue_duration_seconds" ["service"];
+    /// 1 for each service whose own queue has made clients of this node give up in the last 20 seconds.
+    service_overloaded: GaugeVec = "raftgate_service_overloaded" ["service"];
     /// Unix time at which the keys of a token issuer were last fetched.
     issuer_keys_last_success: GaugeVec = "raftgate_issuer_keys_last_success_timestamp_seconds" ["issuer"];
-    /// Requests rejected by a policy. `section` is addresses, respond, rateLimit, quota, authentication,
-    /// externalAuth, access, script or missing (the policy does not exist). `consumer` is empty if no
+    /// Requests rejected by a policy. `section` is addresses, respond, concurrency, rateLimit, quota,
+    /// authentication, externalAuth, access, script or missing (the policy does not exist). `consumer` is empty if no
     /// consumer was identified, and `*` after the first 1,000 consumers.
     policy_refusals: CounterVec = "raftgate_policy_refusals_total" ["policy", "section", "consumer"];
     /// Requests of rules with a cache. `result` is hit, stale, revalidated, miss or bypass.
@@ -415,6 +426,9 @@ impl Metrics {
             &self.endpoint_excluded,
             &self.member_reachable,
             &self.token_expiry,
+            &self.service_limit,
+            &self.service_requests,
+            &self.service_overloaded,
             &self.rate_limit_keys,
             &self.rate_limit_exhausted_keys,
             &self.rate_limit_remaining_min,

@@ -4,6 +4,8 @@ use serde::Serialize;
 
 /// The status of a request whose client has left, as nginx logs it.
 pub const CLIENT_LEFT: u16 = 499;
+/// The error type of a request that has left the queue of a service with `capacity`.
+pub const OVERLOADED: &str = "overloaded";
 
 /// The way in which a request has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]

@@ -10,7 +10,7 @@ use raftgate_model::{Name, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::kept::{KeptQuery, KeptRequest};
-use super::{CLIENT_LEFT, RequestRecords, RequesterFilter, RouteFilter, TailFilter};
+use super::{CLIENT_LEFT, OVERLOADED, RequestRecords, RequesterFilter, RouteFilter, TailFilter};
 use itertools::Itertools as _;
 
 /// The length of one period. It is the longest time that counts as recent traffic.
@@ -73,10 +73,14 @@ pub struct ErrorOrigins {
     pub gateway: [u64; 2],
     /// The responses of backends.
     pub backend: [u64; 2],
+    /// The part of the gateway's 5xx responses with which an overloaded service has shed load.
+    #[serde(default)]
+    pub shed: u64,
 }
 
 impl std::ops::AddAssign for ErrorOrigins {
     fn add_assign(&mut self, other: ErrorOrigins) {
+        self.shed = self.shed.saturating_add(other.shed);
         for class in 0..2 {
             self.gateway[class] = self.gateway[class].saturating_add(other.gateway[class]);
             self.backend[class] = self.backend[class].saturating_add(other.backend[class]);
@@ -237,6 +241,11 @@ impl RequestRecords {
             let origins = sums
                 .entry((route, kind.service.as_ref().map_or("", Name::as_str)))
                 .or_default();
+            origins.shed += if kind.error == Some(OVERLOADED) {
+                totals.count
+            } else {
+                0
+            };
             let counts = if kind.error.is_some() {
                 &mut origins.gateway
             } else {

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use super::metrics::{Counter, Histogram};
 use super::outcome::RequestOutcome;
 use super::route_series::Lease;
+use super::traffic::durations::Recorder;
 
 /// The numbers of a series' requests that have not succeeded, since the series was last sampled.
 pub(super) type Unsuccessful = Mutex<HashMap<RequestOutcome, u64, foldhash::fast::RandomState>>;
@@ -19,6 +20,8 @@ pub struct RequestMetrics {
     pub count: Counter,
     /// The request durations. Only present for requests routed to a service.
     pub duration: Option<Histogram>,
+    /// The same durations for percentiles, if the route has its own histogram.
+    pub(super) recorder: Option<Arc<Recorder>>,
     /// The lease on the series, or `None` if the series are never freed.
     pub(super) lease: Option<Arc<Lease>>,
     pub(super) unsuccessful: Arc<Unsuccessful>,
@@ -36,8 +39,16 @@ impl RequestMetrics {
             return lease.successor().record(duration);
         }
         self.count.inc();
+        self.observe(duration);
+    }
+
+    #[inline]
+    fn observe(&self, duration: f64) {
         if let Some(durations) = &self.duration {
             durations.observe(duration);
+        }
+        if let Some(recorder) = &self.recorder {
+            recorder.add(duration);
         }
     }
 
@@ -46,9 +57,7 @@ impl RequestMetrics {
         if let Some(lease) = self.lease.as_ref().filter(|lease| lease.is_revoked()) {
             return lease.successor().record_unsuccessful(duration, outcome);
         }
-        if let Some(durations) = &self.duration {
-            durations.observe(duration);
-        }
+        self.observe(duration);
         // The lock keeps a sample from seeing the request without its outcome.
         let mut unsuccessful = self.unsuccessful.lock();
         *unsuccessful.entry(outcome).or_default() += 1;

@@ -14,6 +14,7 @@ use prometheus::core::Collector as _;
 
 use super::outcome::{RequestOutcome, Side};
 use super::request_metrics::Unsuccessful;
+use super::traffic::durations::Recorder;
 use super::traffic::{Buckets, Counts, Pair};
 use super::{
     CountedRoutes, Counter, CounterVec, Histogram, HistogramVec, Metrics, OTHER_ROUTES,
@@ -33,7 +34,7 @@ pub(super) type NamedRoutes = Mutex<HashMap<Box<str>, NamedRoute>>;
 pub(super) struct NamedRoute {
     counters: HashMap<Labels, Series>,
     /// The histograms by service, each with its buckets at the previous traffic sample.
-    durations: HashMap<Box<str>, (Histogram, Buckets)>,
+    durations: HashMap<Box<str>, (Histogram, Buckets, Arc<Recorder>)>,
     leases: Vec<Weak<Lease>>,
     /// The number of requests, and the time at which a sweep first saw that number.
     activity: Option<(u64, Instant)>,
@@ -149,6 +150,7 @@ impl RouteSeries {
             unsampled: [0; 4],
         });
         let unsuccessful = Arc::clone(&series.unsuccessful);
+        let mut recorder = None;
         let duration = (!service.is_empty()).then(|| {
             let timed = if is_shared(route) {
                 route
@@ -158,7 +160,9 @@ impl RouteSeries {
             let histogram = self.durations.with_label_values(&[timed, service]);
             if timed == route {
                 let durations = entry.durations.entry(service.into());
-                durations.or_insert_with(|| (histogram.clone(), Buckets::default()));
+                let (.., own) = durations
+                    .or_insert_with(|| (histogram.clone(), Buckets::default(), Arc::default()));
+                recorder = Some(Arc::clone(own));
             }
             histogram
         });
@@ -177,6 +181,7 @@ impl RouteSeries {
         RequestMetrics {
             count,
             duration,
+            recorder,
             lease,
             unsuccessful,
         }
@@ -231,7 +236,8 @@ impl Metrics {
                 }
             }
             for ((kind, service), mut counts) in pairs {
-                if let Some((histogram, seen)) = route.durations.get_mut(service) {
+                if let Some((histogram, seen, recorder)) = route.durations.get_mut(service) {
+                    counts.durations = recorder.take();
                     counts.add_durations(histogram, seen);
                 }
                 let pair = Pair {

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use crate::controller::{Reports, Role};
 use crate::inspection::Inspector;
 use crate::membership::cluster_keys::Keys;
+use crate::places::PlaceSharing;
 use crate::rate_limits::CountSharing;
 use crate::upkeep::Host;
 
@@ -18,6 +19,8 @@ pub(super) struct Attached {
     pub(super) keys: Keys,
     /// The rate limit counts, if this node serves requests.
     pub(super) count_sharing: OnceLock<Arc<CountSharing>>,
+    /// The places of services and callers, if this node serves requests.
+    pub(super) place_sharing: OnceLock<Arc<PlaceSharing>>,
     pub(super) host: OnceLock<Box<dyn Host>>,
     /// The receiver of the admin API's queries, once that API is running.
     pub(super) inspector: OnceLock<Box<dyn Inspector>>,

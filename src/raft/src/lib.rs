@@ -43,6 +43,7 @@ mod node;
 mod node_core;
 mod options;
 mod peers;
+mod places;
 mod proposals;
 mod rate_limits;
 mod renewals;

@@ -18,6 +18,7 @@ use super::health::writes;
 use super::membership::MemberChange;
 use super::membership::cluster_keys::KeySharing;
 use super::options::NodeOptions;
+use super::places::{self, PlaceSharing};
 use super::proposals::wait_live::Awaited;
 use super::rate_limits::{self, CountSharing};
 use super::replica;
@@ -138,6 +139,25 @@ impl Node {
             .attached
             .keys
             .can_share_keys(&self.shared().core)
+    }
+
+    /// Starts sharing the places of services and callers with the other members. Later calls have no effect.
+    pub fn share_places(&self, places: Arc<raftgate_overload::Places>) {
+        let shared = self.shared();
+        let sharing = Arc::new(PlaceSharing::new(places));
+        // The first request must not find a cluster of one node.
+        sharing.follow(&shared.core);
+        if shared
+            .attached
+            .place_sharing
+            .set(Arc::clone(&sharing))
+            .is_ok()
+        {
+            shared
+                .core
+                .tasks
+                .spawn_on(places::run(self.shared(), sharing), &shared.core.runtime);
+        }
     }
 
     /// Starts sharing the rate limit counts in `limits` with the other members.

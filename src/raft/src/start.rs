@@ -185,6 +185,9 @@ fn spawn_tasks(shared: &Arc<Shared>, kind: Kind<'_>, roster_waiting: roster::Wai
     if let Some(sharing) = shared.attached.count_sharing.get() {
         core.spawn(rate_limits::run(own(), Arc::clone(sharing)));
     }
+    if let Some(sharing) = shared.attached.place_sharing.get() {
+        core.spawn(crate::places::run(own(), Arc::clone(sharing)));
+    }
     core.spawn(stop_raft_on_storage_failure(own()));
     core.spawn(stop_raft_on_removal(own()));
 }

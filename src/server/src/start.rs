@@ -295,6 +295,7 @@ impl Prepared {
         }
         let limits = Arc::new(Limits::default());
         joined.node.share_limits(Arc::clone(&limits));
+        joined.node.share_places(Arc::clone(endpoints.places()));
         let shapes = Arc::new(Shapes::default());
         let records = Arc::default();
         reload::size_recorders(config, &shapes, &records);

@@ -17,7 +17,7 @@
 //! | `census` | the counts of what is open at endpoints, for drains |
 //! | `endpoint` | one endpoint and its connections |
 //! | `monitor` | background work: name lookups and health checks |
-//! | `overload` | per-service limits and circuit breakers |
+//! | `overload` | the limits of each service's queue, and its circuit breaker |
 //! | `http1`, `http2`, `tls` | protocols; changing the protocol or TLS settings creates a new endpoint |
 //! | `body` | request bodies: streamed ([`RequestBody`]), kept for a retry ([`Replay`]), copied for a mirror ([`BodyCopy`]) |
 //!
@@ -55,6 +55,7 @@ pub use self::body::replay::{Keep, Replay};
 pub use self::body::store::{Cursor, Store};
 pub use self::body::window::Window;
 pub use self::endpoint::connection::Connection;
+pub use self::endpoint::lingering::Claims;
 pub use self::endpoint::logins::{Logins, logs_connection_in};
 pub use self::endpoint::response_body::UpstreamBody;
 pub use self::endpoint::socket::MissingSocket;

@@ -56,7 +56,7 @@ async fn a_mark_survives_writes_and_restarts_and_ends_without_a_quorum() {
         &cluster,
         0,
         "requests",
-        &["waiting for an endpoint took longest"],
+        &["waiting in the service's queue took longest"],
     )
     .await;
 }

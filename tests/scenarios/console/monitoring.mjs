@@ -60,6 +60,7 @@ const CASES = {
   TaskPanicked: [['raftgate_tasks_panicked', '0+0x20', '1+0x20']],
   ReloadIncomplete: [['raftgate_reload_incomplete', '0+0x20', '1+0x20']],
   FallbackInUse: [['raftgate_fallbacks_in_use', '0+0x20', '1+0x20']],
+  ServiceOverloaded: [['raftgate_service_overloaded{service="a"}', '0+0x20', '1+0x20']],
   HandshakesFailing: [['raftgate_tls_handshake_failures_total{reason="no_certificate"}', '0+0x20', '0+1x20']],
   QuotaFull: [['raftgate_quotas_full', '0+0x20', '1+0x20']],
   BufferingSkipped: [['raftgate_buffering_skipped_total{reason="disk"}', '0+0x20', '0+1x20']],

@@ -17,7 +17,7 @@ const put = (path, spec) => api(admin(1), `PUT /v1/${path}?wait=live`, spec);
 const rule = (name, value, backend) => ({ name, matches: [{ path: { value } }], backendRefs: [{ name: backend }] });
 const shop = (backend) => ({ hostnames: ['shop.test'], policies: ['limit'], rules: [rule('read', '/read', 'v1'), rule('pay', '/pay', backend)] });
 await put('services/v1', { endpoints: [{ address: good }] });
-await put('services/v2', { endpoints: [{ address: good }, { address: bad }] });
+await put('services/v2', { endpoints: [{ address: good }, { address: bad }], loadBalancing: { policy: 'RoundRobin' } });
 await put('services/none', { endpoints: [] });
 await put('policies/limit', { rateLimit: { requests: 500, per: '1s' } });
 await put('routes/shop', shop('v1'));

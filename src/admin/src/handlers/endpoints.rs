@@ -140,6 +140,7 @@ pub(crate) async fn view(
         endpoints,
         breaker_open_until: shared.admin.endpoints.open_until(found).map(system_time),
         panic: is_panic(found, &statuses),
+        queue: super::overview::overload::queue_of(shared, found),
     };
     Ok((table.revision, body))
 }

@@ -56,6 +56,7 @@ pub(crate) fn sample_pushes(shared: &Arc<Shared>) {
 fn sample(shared: &Shared, table: &Snapshot, certificates: &[Wanted], metrics: &Metrics) {
     sample_cluster(shared, metrics);
     sample_proxy(shared, table, metrics);
+    super::overview::overload::sample(shared, table, metrics);
     metrics
         .quotas_full
         .set(super::usage::full(table).count() as i64);

@@ -29,6 +29,18 @@ pub(super) fn sections(spec: &PolicySpec) -> Vec<(&'static str, String)> {
                 .as_ref()
                 .map(|it| format!("responds with {}", it.status_code.as_str())),
         ),
+        (
+            "concurrency",
+            spec.concurrency
+                .as_ref()
+                .map(|limit| counted_by(format!("{} at a time", limit.requests), &limit.by)),
+        ),
+        (
+            "priority",
+            spec.priority
+                .as_ref()
+                .map(|section| format!("priority {}", section.level.as_str())),
+        ),
         ("rateLimit", rate_limit.as_ref().map(|it| limit(it))),
         (
             "authentication",
@@ -60,7 +72,18 @@ pub(super) fn sections(spec: &PolicySpec) -> Vec<(&'static str, String)> {
 }
 
 fn limit(limit: &RateLimit) -> String {
-    let keys = limit.by.iter().map(|key| match key {
+    counted_by(
+        format!(
+            "{} per {}",
+            limit.quota.requests,
+            format_duration(limit.per)
+        ),
+        &limit.by,
+    )
+}
+
+fn counted_by(amount: String, by: &[LimitKey]) -> String {
+    let keys = by.iter().map(|key| match key {
         LimitKey::Address => "address",
         LimitKey::Consumer => "consumer",
         LimitKey::Host => "host",
@@ -69,14 +92,10 @@ fn limit(limit: &RateLimit) -> String {
         LimitKey::Capture(name) => name,
         LimitKey::Claim(_) => "claim",
     });
-    let rate = format!(
-        "{} per {}",
-        limit.quota.requests,
-        format_duration(limit.per)
-    );
-    match limit.by.is_empty() {
-        true => rate,
-        false => format!("{rate} by {}", keys.format(", ")),
+    if by.is_empty() {
+        amount
+    } else {
+        format!("{amount} by {}", keys.format(", "))
     }
 }
 

@@ -82,7 +82,7 @@ async fn invalid_writes_are_explained_and_change_nothing() {
             none,
             "{\"endpoints\":[],\"loadBalancing\":{\"policy\":\"Random\"}}".to_owned(),
             422,
-            "valid values are RoundRobin",
+            "valid values are LeastOpen",
         ),
         (
             "PUT /v1/routes/a",

@@ -497,8 +497,24 @@ codes! {
         "{service:plain} has {count} of {total} endpoints" detail "{cause}";
     endpoint_down_on_nodes(service, nodes, cause): Problem("EndpointExcluded"),
         "An endpoint of {service:name} is down on {nodes}" detail "{cause}";
+    endpoint_failing(service, addresses): Problem("RouteFailing"), "{service:plain} has a failing endpoint"
+        detail "Almost all requests to {addresses} fail, so the balancing sends few there."
+        fix "Check its log, or take it out of use with `raftgate endpoint drain`.";
     breaker_open(service): Critical("BreakerOpen"),
         "The breaker of service {service:name} is open" detail "Too many requests failed.";
+    service_overloaded(service, served, demand, caller, percent, setting): Problem("ServiceOverloaded"),
+        "Service {service:name} is overloaded"
+        detail "Clients give up in its queue. It serves {served} of {demand} requests per second. The largest caller \
+                is {caller:plain|another team's consumer}, with {percent}% of the open requests."
+        fix "{setting}";
+    service_shedding(service, served, demand, caller, percent): Notice("ServiceOverloaded"),
+        "Service {service:name} is overloaded, and sheds load as configured"
+        detail "It serves {served} of {demand} requests per second. The largest caller is \
+                {caller:plain|another team's consumer}, with {percent}% of the open requests.";
+    service_stalled(service, demand): Problem("ServiceOverloaded"),
+        "Service {service:name} is stalled"
+        detail "It serves none of {demand} requests per second, because its open requests do not end."
+        fix "If clients upload or read slowly, give it `buffering`, and limit each caller with `concurrency`.";
     fallback_in_use(service, cause): Problem("FallbackInUse"), "{service:plain} uses its fallback"
         detail "Its own endpoints have failed in the last minute: {cause}.";
     not_served(resource, reason): Problem("ResourceNotServed"), "{resource:plain} is not served" detail "{reason}";

@@ -13,7 +13,8 @@ use super::changes::{EVERYTHING, id_of};
 use super::handling::Difference;
 
 /// The sections of a policy that do nothing but refuse clients.
-const REFUSING: [&str; 7] = [
+const REFUSING: [&str; 8] = [
+    "concurrency",
     "quota",
     "addresses",
     "respond",
@@ -33,7 +34,9 @@ const OF_RESPONSES: [&str; 5] = [
 /// The fields of a policy that say which requests it applies to.
 const REACH: [&str; 3] = ["enabled", "listeners", "appliesTo"];
 /// The fields whose effect waits for a bucket, a check or a registry.
-const GRADUAL: [&str; 6] = [
+const GRADUAL: [&str; 8] = [
+    "capacity",
+    "concurrency",
     "rateLimit",
     "healthCheck",
     "discovery",

@@ -104,6 +104,10 @@ pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Res
         ],
         endpoints,
     );
+    section(
+        &["SERVICE", "LIMIT", "OPEN", "WAITING", "TIME IN QUEUE"],
+        all_views.iter().filter_map(queue_row),
+    );
     all_views.iter().for_each(print_use);
     print_errors(&errors, &rules);
     warn_missing(&errors.missing);
@@ -120,6 +124,30 @@ fn section(headings: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
         out("");
         table(headings, &rows);
     }
+}
+
+/// Returns the sums of a service's queues on all nodes, and the longest of their recent waits.
+fn queue_row(views: &EndpointViews) -> Option<Vec<String>> {
+    let queues = || views.nodes.iter().flatten().filter_map(|view| view.queue);
+    let wait = queues().map(|queue| queue.wait_seconds).reduce(f64::max)?;
+    Some(vec![
+        views.own.service.clone(),
+        or_dash(
+            queues()
+                .filter_map(|queue| queue.limit)
+                .max()
+                .map(|limit| limit.to_string()),
+        ),
+        queues()
+            .map(|queue| u64::from(queue.open))
+            .sum::<u64>()
+            .to_string(),
+        queues()
+            .map(|queue| u64::from(queue.waiting))
+            .sum::<u64>()
+            .to_string(),
+        milliseconds(wait),
+    ])
 }
 
 /// Returns one row for each endpoint, with the sums of all nodes.

@@ -232,7 +232,12 @@ fn protocol(reader: &mut Reader<'_>) -> Option<Value> {
 fn balancing(reader: &mut Reader<'_>) -> Option<Value> {
     let algorithm = reader.take("load-balance");
     let Some(variable) = reader.take("upstream-hash-by") else {
-        return (algorithm? == "ewma").then(|| json!({"loadBalancing": {"policy": "PeakEwma"}}));
+        let policy = match algorithm? {
+            "ewma" => "PeakEwma",
+            "round_robin" => "RoundRobin",
+            _ => return None,
+        };
+        return Some(json!({"loadBalancing": {"policy": policy}}));
     };
     let key = match variable
         .strip_prefix('$')

@@ -5,6 +5,7 @@ use std::ops::AddAssign;
 use prometheus::core::Metric as _;
 use serde::{Deserialize, Serialize};
 
+use super::durations::Durations;
 use crate::Histogram;
 use crate::metrics::COARSE_BUCKETS;
 
@@ -15,14 +16,16 @@ pub const BUCKET_BOUNDS: [f64; 14] = COARSE_BUCKETS;
 pub(crate) type Buckets = [u64; 15];
 
 /// The requests of one slot. The numbers have 32 bits to save memory.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Slot {
+    durations: Durations,
     statuses: [u32; 4],
     buckets: [u32; 15],
 }
 
 impl AddAssign for Slot {
     fn add_assign(&mut self, other: Slot) {
+        self.durations += &other.durations;
         let own = self.statuses.iter_mut().chain(&mut self.buckets);
         for (sum, more) in own.zip(other.statuses.into_iter().chain(other.buckets)) {
             *sum = sum.saturating_add(more);
@@ -36,12 +39,13 @@ impl From<Counts> for Slot {
         Slot {
             statuses: counts.statuses.map(narrow),
             buckets: counts.all_buckets().map(narrow),
+            durations: counts.durations,
         }
     }
 }
 
 /// The requests of a period.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
     /// The responses with a status below 300, and with 3xx, 4xx and 5xx.
     pub statuses: [u64; 4],
@@ -50,6 +54,9 @@ pub struct Counts {
     /// The parts of the last bucket that belong to later ones.
     #[serde(default)]
     pub(crate) later: [u64; 3],
+    /// The same requests in narrower buckets, for percentiles.
+    #[serde(default)]
+    pub durations: Durations,
     /// The part of the period in which a node was running.
     pub millis: u64,
 }
@@ -77,8 +84,9 @@ impl Counts {
 }
 
 /// Combines the requests of different routes or nodes in the same period.
-impl AddAssign for Counts {
-    fn add_assign(&mut self, other: Counts) {
+impl AddAssign<&Counts> for Counts {
+    fn add_assign(&mut self, other: &Counts) {
+        self.durations += &other.durations;
         let own = self
             .statuses
             .iter_mut()
@@ -101,6 +109,7 @@ impl From<Slot> for Counts {
     fn from(slot: Slot) -> Counts {
         Counts {
             statuses: slot.statuses.map(u64::from),
+            durations: slot.durations,
             ..Counts::default()
         }
         .with_buckets(slot.buckets.map(u64::from))
@@ -136,7 +145,7 @@ impl Counts {
             let count = total - std::mem::replace(&mut below, total);
             *sum += count - std::mem::replace(seen, count);
         }
-        *self = self.with_buckets(all);
+        *self = std::mem::take(self).with_buckets(all);
     }
 
     /// Returns the number of requests with any status.
@@ -162,22 +171,5 @@ impl Counts {
     /// Returns the share of 5xx responses, from 0 to 1.
     pub fn error_share(&self) -> f64 {
         self.errors() as f64 / self.requests().max(1) as f64
-    }
-
-    /// Estimates a quantile of the durations in seconds, by interpolation within its bucket. The
-    /// result is at most the last bound.
-    pub fn quantile(&self, quantile: f64) -> Option<f64> {
-        let total = self.buckets.into_iter().fold(0, u64::saturating_add);
-        let mut rank = quantile * total as f64;
-        let mut lower = 0.0;
-        for (count, upper) in self.all_buckets().into_iter().zip(BUCKET_BOUNDS) {
-            let count = count as f64;
-            if count > 0.0 && rank <= count {
-                return Some(lower + (upper - lower) * rank / count);
-            }
-            rank -= count;
-            lower = upper;
-        }
-        (total > 0).then_some(lower)
     }
 }

@@ -1,10 +1,11 @@
 //! The recent traffic of this node, for the console and `raftgate top`.
 //!
-//! Requests do no work for it. [`Metrics::sample_traffic`] reads the counters of the metrics, and
+//! Requests only count their [`durations`] for it. [`Metrics::sample_traffic`] reads the counters of the metrics, and
 //! adds their increase to rings: one for the node, and one for each pair of route and service.
 //! Nothing is stored on disk, so a restart leaves a gap.
 
 mod counts;
+pub(super) mod durations;
 mod ring;
 #[cfg(test)]
 mod tests;
@@ -24,7 +25,7 @@ pub use self::ring::Range;
 use self::ring::Ring;
 use super::Metrics;
 
-/// The maximum number of pairs that have a ring, which needs 12 KB.
+/// The maximum number of pairs that have a ring, which needs 18 KB, and up to 60 KB after a busy day.
 const PAIRS_MAX: usize = 1_000;
 /// The time without requests after which a pair can lose its ring to another, in seconds.
 const IDLE_SECONDS: u64 = 300;
@@ -116,10 +117,10 @@ struct PairHistory {
 
 impl PairHistory {
     fn add(&mut self, at: u64, counts: Counts) {
-        self.ring.add(at, counts.into());
         if counts.errors() == 0 && counts.requests() > 0 {
             self.succeeded_at = at;
         }
+        self.ring.add(at, counts.into());
         self.failure
             .take_if(|(_, latest)| at.abs_diff(*latest) > RECOVERY_SECONDS);
         if Counts::from(self.ring.get(Range::FiveMinutes, at)).error_share() > FAILING_SHARE {
@@ -130,6 +131,13 @@ impl PairHistory {
 }
 
 impl Metrics {
+    /// Records the duration of a request for the whole node.
+    #[inline]
+    pub fn observe_request(&self, seconds: f64) {
+        self.request_duration.observe(seconds);
+        self.durations.add(seconds);
+    }
+
     /// Counts a new connection for its route, with the status that a request would have had. The
     /// node's own figures include only requests.
     pub fn note_connection(&self, pair: Pair, status: &str) {
@@ -153,10 +161,11 @@ impl Metrics {
         traffic.covered.add(at, millis);
         let mut increases = self.take_increases();
         let mut all = Counts::default();
-        increases.iter().for_each(|(_, counts)| all += *counts);
+        increases.iter().for_each(|(_, counts)| all += counts);
         // Unlike those of the routes, this histogram includes the requests without a service.
         all = all.with_buckets(Buckets::default());
         all.add_durations(&self.request_duration, &mut traffic.seen_durations);
+        all.durations = self.durations.take();
         traffic.all.add(at, all.into());
         increases.extend(traffic.connections.drain());
         traffic.add_pairs(at, increases);
@@ -224,7 +233,7 @@ impl Traffic {
         let millis = covered.sum();
         let sum = |ring: &Ring<Slot>| {
             let mut counts = Counts::default();
-            starts().for_each(|at| counts += ring.get(range, at).into());
+            starts().for_each(|at| counts += &Counts::from(ring.get(range, at)));
             Counts { millis, ..counts }
         };
         let pairs = self.pairs.iter().filter_map(|(pair, history)| {
@@ -256,7 +265,7 @@ impl Traffic {
                 ..Counts::default()
             };
             for ring in &rings {
-                counts += ring.get(range, at).into();
+                counts += &Counts::from(ring.get(range, at));
             }
             (at, counts)
         });

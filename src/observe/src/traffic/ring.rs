@@ -58,16 +58,16 @@ pub(super) struct Ring<T> {
     pub(super) newest: u64,
 }
 
-impl<T: Copy + Default> Default for Ring<T> {
+impl<T: Default> Default for Ring<T> {
     fn default() -> Ring<T> {
         Ring {
-            slots: Box::new([T::default(); SLOTS]),
+            slots: Box::new(std::array::from_fn(|_| T::default())),
             newest: 0,
         }
     }
 }
 
-impl<T: Copy + Default + AddAssign> Ring<T> {
+impl<T: Clone + Default + AddAssign> Ring<T> {
     /// Adds `value` to the slots that contain the Unix time `at`.
     pub(super) fn add(&mut self, at: u64, value: T) {
         for range in Range::ALL {
@@ -78,7 +78,7 @@ impl<T: Copy + Default + AddAssign> Ring<T> {
             for outdated in outdated.take(range.len() as usize) {
                 self.slots[range.position(outdated)] = T::default();
             }
-            self.slots[range.position(slot)] += value;
+            self.slots[range.position(slot)] += value.clone();
         }
         self.newest = at;
     }
@@ -88,7 +88,7 @@ impl<T: Copy + Default + AddAssign> Ring<T> {
         let slot = at / range.step();
         let age = (self.newest / range.step()).checked_sub(slot);
         match age {
-            Some(age) if age < range.len() => self.slots[range.position(slot)],
+            Some(age) if age < range.len() => self.slots[range.position(slot)].clone(),
             _ => T::default(),
         }
     }

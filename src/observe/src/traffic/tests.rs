@@ -13,7 +13,7 @@ fn request(metrics: &Metrics, route: &str, code: &str, duration: f64) {
     let service = if route.is_empty() { "" } else { "s" };
     let handle = RouteSeries::new(metrics).handle(["Route", route, service, "GET", code]);
     handle.record(duration);
-    metrics.request_duration.observe(duration);
+    metrics.observe_request(duration);
 }
 
 fn only(route: &str) -> RouteFilter {
@@ -43,14 +43,18 @@ fn the_sums_of_all_ranges_equal_the_counters() {
         ] {
             let mut sum = Counts::default();
             let series = traffic.series(&filter, range);
-            series.iter().for_each(|(_, counts)| sum += *counts);
+            series.iter().for_each(|(_, counts)| sum += counts);
             assert_eq!(sum.statuses, expected, "{range:?}");
             assert_eq!(sum.buckets[3], sum.requests(), "{range:?}");
         }
     }
     let recent = traffic.recent();
     assert_eq!((recent.all.rate(), recent.all.error_share()), (4.0, 0.25));
-    assert_eq!(recent.all.quantile(0.5), Some(0.0175));
+    assert_eq!(recent.all.durations.quantile(0.5), Some(0.021_484_375));
+    assert_eq!(
+        recent.pairs[0].counts.durations.quantile(0.5),
+        Some(0.021_484_375)
+    );
     assert_eq!(traffic.series(&only("a"), Range::FiveMinutes).len(), 20);
 }
 
@@ -93,8 +97,8 @@ fn a_pair_loses_its_ring_only_if_it_is_idle_or_another_fails() {
 fn long_requests_keep_their_buckets_and_older_members_can_read_them() {
     let mut counts = Counts::default();
     counts = counts.with_buckets(std::array::from_fn(|index| 2 * u64::from(index == 13)));
-    assert_eq!(counts.quantile(0.5), Some(360.0));
-    let sent = serde_json::to_value(counts).unwrap();
+    assert_eq!(counts.all_buckets()[13], 2);
+    let sent = serde_json::to_value(&counts).unwrap();
     assert_eq!(sent["buckets"].as_array().unwrap()[11..], [2]);
     assert_eq!(serde_json::from_value::<Counts>(sent).unwrap(), counts);
 }

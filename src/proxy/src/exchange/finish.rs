@@ -151,13 +151,9 @@ impl Exchange<'_> {
         }
         record.note_status(head.status());
         record.note_response_headers(head.headers());
-        record.with_use(|entry| {
-            entry.note_response(kind_of(
-                &content,
-                &head,
-                asked.is_grpc || web_call.is_some(),
-            ))
-        });
+        let kind = kind_of(&content, &head, asked.is_grpc || web_call.is_some());
+        record.with_use(|entry| entry.note_response(kind));
+        record.note_kind(kind);
         if buffers_response {
             record.buffers_response =
                 !asked.is_grpc && web_call.is_none() && may_buffer(head.headers());

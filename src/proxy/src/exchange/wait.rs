@@ -8,6 +8,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::header::COOKIE;
 use http::{HeaderMap, HeaderValue};
@@ -29,7 +30,8 @@ use crate::connection::Downstream;
 use crate::message::error::ProxyError;
 use crate::message::grpc;
 use crate::worker::Worker;
-use crate::worker::waiting::{NotReleased, Waiter};
+use crate::worker::queue::Waiter;
+use crate::worker::waiting::NotReleased;
 use futures_util::future::LocalBoxFuture;
 
 /// The size up to which the copy keeps a body. It covers the bodies that fit into a connection's buffer.
@@ -144,23 +146,40 @@ impl Backend<'_> {
     }
 }
 
-/// Waits for an endpoint of `service`, within the timeouts of the rule and of the client.
+/// Describes a request for a service's queue, which it leaves at the timeout of its rule or of its client.
+#[inline]
+pub(super) fn waiter<'a>(
+    connection: &'a Downstream,
+    matched: &'a Matched,
+    service: &'a Arc<Service>,
+    client_timeout: Option<Duration>,
+    record: &ExchangeRecord,
+) -> Waiter<'a> {
+    let timeouts = [matched.rule.rule.timeouts().request, client_timeout];
+    Waiter {
+        matched,
+        service,
+        connection: Some(connection),
+        client: record.client(),
+        standing: record.standing(),
+        arrived: record.started(),
+        deadline: timeouts
+            .into_iter()
+            .flatten()
+            .min()
+            .map(|timeout| record.started() + timeout),
+    }
+}
+
+/// Waits for an endpoint of `service`.
 pub(super) async fn for_endpoint(
     connection: &Downstream,
     matched: &Matched,
-    service: &Service,
+    service: &Arc<Service>,
     headers: &HeaderMap,
     record: &mut ExchangeRecord,
 ) -> Result<(), ProxyError> {
-    let timeouts = [matched.rule.rule.timeouts().request, grpc::timeout(headers)];
-    let shortest = timeouts.into_iter().flatten().min();
-    let waiter = Waiter {
-        matched,
-        service,
-        connection,
-        client: record.client(),
-        deadline: shortest.map(|timeout| record.started() + timeout),
-    };
+    let waiter = waiter(connection, matched, service, grpc::timeout(headers), record);
     record.note_waiting();
     let start = time::now();
     let waited = connection

@@ -4,13 +4,14 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_model::spec::{Protocol, StreamMode, Variable};
 use raftgate_table::policy;
 use raftgate_table::{Matched, Service, Snapshot};
 use raftgate_upstream::balance::{choose, stable_hash};
 use raftgate_upstream::{
-    Admission, Endpoint, InFlight, NoEndpoint, SendFailure, Switched, Upstreams, proxy_header,
+    Admission, Claims, Endpoint, InFlight, NoEndpoint, Refused, SendFailure, Switched, proxy_header,
 };
 
 use super::Client;
@@ -19,8 +20,8 @@ use crate::connection::Downstream;
 use crate::exchange::forward::overload::{admit, note_outcome};
 use crate::exchange::prepare::first_report::await_first_report;
 use crate::worker::Worker;
+use crate::worker::queue::Waiter;
 use crate::worker::uses::{Kind, Use};
-use crate::worker::waiting::Waiter;
 
 /// The maximum number of endpoints that are tried for one connection.
 const ATTEMPTS_MAX: usize = 3;
@@ -31,8 +32,8 @@ pub(super) struct Backend {
     /// The service and the hash of the endpoint, if the connection ends when that is down.
     pub(super) watched: Option<(Name, u64)>,
     _counted: Use,
-    _in_flight: Option<InFlight>,
-    _admission: Option<Box<Admission>>,
+    _in_flight: InFlight,
+    _claims: Claims,
 }
 
 /// The rule and the service of a client that has passed their policies and limits.
@@ -40,6 +41,7 @@ pub(super) struct AdmittedStream {
     pub(super) matched: Matched,
     pub(super) service: Arc<Service>,
     pub(super) admission: Option<Admission>,
+    pub(super) claims: Claims,
 }
 
 /// Finds the service of a connection or a flow, and checks its policies and limits.
@@ -68,7 +70,7 @@ pub(super) async fn admit_client(
     };
     let chain = matched.connection_policies(client.listener.name(), &client.host, Some(&service));
     record.logged = table.telemetry(&chain, client.listener.name()).logged;
-    connection
+    let passed = connection
         .decide(&chain, &worker.checks)
         .await
         .map_err(|it| Ending::Refused(Box::new(it)))?;
@@ -89,16 +91,29 @@ pub(super) async fn admit_client(
             "a team can use a shared service only if it has `protocol: tcp`".to_owned(),
         ));
     }
-    let admission = match &service.spec.overload {
-        Some(limits) => admit(worker, &service, limits, foreign)
-            .await
-            .map_err(|_| Ending::Limited)?,
-        None => None,
+    let admission = admit(worker, &service, foreign).map_err(|_| Ending::Limited)?;
+    let waiter = Waiter {
+        standing: worker.checks.standing(
+            &chain,
+            &matched,
+            &service.id.name,
+            (&[], &Default::default()),
+        ),
+        ..Waiter::new(&matched, &service, client.address())
+    };
+    let place = worker
+        .take_place(&waiter)
+        .await
+        .map_err(|_| Ending::Limited)?;
+    let claims = Claims {
+        of_service: place.map(Arc::new),
+        of_caller: passed.places,
     };
     Ok(AdmittedStream {
         matched,
         service,
         admission,
+        claims,
     })
 }
 
@@ -113,9 +128,11 @@ pub(super) async fn connect(
         matched,
         mut service,
         mut admission,
+        claims,
     } = admit_client(worker, &client, None, record, &counted).await?;
     let table = Arc::clone(&matched.snapshot);
-    let mut turn = None;
+    let mut since = None;
+    let arrived = time::now();
     let opened = loop {
         let opened = open(worker, &table, &service, &client, record, &counted).await;
         if !matches!(opened, Err(Ending::NoBackend(_) | Ending::ConnectFailed(_)))
@@ -125,13 +142,11 @@ pub(super) async fn connect(
         }
         counted.with(|entry| entry.place = None);
         let waiter = Waiter {
-            matched: &matched,
-            service: &service,
-            connection: downstream,
-            client: client.address(),
-            deadline: None,
+            connection: Some(downstream),
+            arrived,
+            ..Waiter::new(&matched, &service, client.address())
         };
-        if worker.wait_for_endpoint(waiter, &mut turn).await.is_err() {
+        if worker.wait_for_endpoint(waiter, &mut since).await.is_err() {
             break opened;
         }
         service = worker.version_for_retry(&service, false);
@@ -144,7 +159,13 @@ pub(super) async fn connect(
         note_outcome(admission, &service, opened.is_err());
     }
     let (stream, endpoint, in_flight) = opened?;
-
+    if service
+        .spec
+        .capacity()
+        .is_some_and(|capacity| !capacity.counts_streams)
+    {
+        claims.of_service.iter().for_each(|place| place.finish());
+    }
     record.add_bytes(client.early.len(), 0);
     Ok(Backend {
         stream,
@@ -154,7 +175,7 @@ pub(super) async fn connect(
             .then(|| (service.id.name.clone(), endpoint)),
         _counted: counted,
         _in_flight: in_flight,
-        _admission: admission.map(Box::new),
+        _claims: claims,
     })
 }
 
@@ -209,7 +230,7 @@ async fn open(
     client: &Client<'_>,
     record: &mut StreamRecord,
     counted: &Use,
-) -> Result<(Switched, u64, Option<InFlight>), Ending> {
+) -> Result<(Switched, u64, InFlight), Ending> {
     let upstreams = &worker.upstreams;
     let version = service.spec.proxy_protocol;
     let mut first = version.map_or(Vec::new(), |it| proxy_header(it, Some(client.ends)));
@@ -225,7 +246,8 @@ async fn open(
         )?;
         record.note_try(endpoint.address());
         counted.with(|entry| entry.place = Some(Rc::clone(endpoint.place())));
-        let in_flight = Upstreams::begin_request(service, &endpoint);
+        let in_flight = InFlight::new(&endpoint);
+        let started = time::now();
         let may_encrypt = client.mode == StreamMode::Terminate;
         let opened = endpoint
             .open_for_client(service.spec.connect_timeout, may_encrypt, &first)
@@ -234,16 +256,11 @@ async fn open(
         tried.push(Rc::clone(&endpoint));
         match opened {
             Ok(stream) => {
-                in_flight.iter().for_each(InFlight::note_response);
+                in_flight.note_response(service, time::since(started).as_secs_f64());
                 return Ok((stream, endpoint.hash(), in_flight));
             }
             Err(SendFailure::ConnectionLimit { .. }) => {
-                let labels = [service.id.name.as_str(), "connections"];
-                worker
-                    .metrics
-                    .limit_exceeded
-                    .with_label_values(&labels)
-                    .inc();
+                worker.count_refusal(service, Refused::Connections);
                 return Err(Ending::Limited);
             }
             Err(_) if tried.len() < ATTEMPTS_MAX && upstreams.has_untried(service, &tried) => {}

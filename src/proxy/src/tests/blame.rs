@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 
 use super::clock::{pass, passing, run_clock};
 use super::frames::{DATA, RST_STREAM, frame, head};
-use super::gateway::{Backend, Gateway, OK, block_until, field, read_until, service, status};
+use super::gateway::{
+    Backend, Gateway, OK, block_until, field, read_until, round_robin, service, status,
+};
 use super::http2::h2c;
 use super::http2_backends::{backend, trailers};
 use crate::ListenerOptions;
@@ -247,7 +249,8 @@ pub(super) fn unavailable_counts_in_headers_and_trailers_and_other_codes_do_not(
                 })
                 .count()
         };
-        let by_default = failures(gateway(h2c(&[failing, grpc_backend("0", true)]), json!({})));
+        let both = round_robin(h2c(&[failing, grpc_backend("0", true)]));
+        let by_default = failures(gateway(both, json!({})));
         let mut spec = h2c(&[failing]);
         spec["breaker"] = json!({"openFor": "1m"});
         let expected = if code == "14" { (5, 20) } else { (20, 40) };

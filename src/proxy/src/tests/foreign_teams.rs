@@ -32,7 +32,7 @@ fn backend_with_delay(millis: u64) -> Backend {
 }
 
 /// Routes `/shop` and `/owner` to a shared service, both with the settings of `rule`.
-fn gateway(backends: &[&Backend], mut settings: Value, mut rule: Value) -> Gateway {
+pub(super) fn gateway(backends: &[&Backend], mut settings: Value, mut rule: Value) -> Gateway {
     let mut gateway = Gateway::start(ListenerOptions::default(), &[]);
     let token = Token::new("0123456789abcdef", Digest([0; 32]), Timestamp(1), None);
     let document = r#"{"role":"editor","scope":{"prefixes":["shop-"]}}"#.into();

@@ -62,6 +62,12 @@ pub(super) fn service(addresses: &[SocketAddr]) -> Value {
     json!({"endpoints": endpoints})
 }
 
+/// Makes a service keep sending requests to an endpoint that has just failed, which the default balancing avoids.
+pub(super) fn round_robin(mut service: Value) -> Value {
+    service["loadBalancing"] = json!({"policy": "RoundRobin"});
+    service
+}
+
 /// Builds a route with one rule that sends everything to `service`.
 pub(super) fn route_to(service: &str) -> Value {
     json!({"rules": [{"backendRefs": [{"name": service}]}]})

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use tonic_health::ServingStatus;
 
 use super::clock::{pass, pass_until};
-use super::gateway::{Backend, Gateway, OK, Seen, block_until, route_to, service, status};
+use super::gateway::{
+    Backend, Gateway, OK, Seen, block_until, round_robin, route_to, service, status,
+};
 use crate::ListenerOptions;
 
 const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\nx";
@@ -24,7 +26,10 @@ fn gateway(backends: &[&Backend], health_check: Value) -> Gateway {
     spec["healthCheck"] = health_check;
     Gateway::start(
         ListenerOptions::default(),
-        &[(Service, "s", spec), (Route, "r", route_to("s"))],
+        &[
+            (Service, "s", round_robin(spec)),
+            (Route, "r", route_to("s")),
+        ],
     )
 }
 
@@ -81,6 +86,27 @@ fn an_endpoint_that_closes_connections_is_ejected_after_five_errors_and_recovers
         brief.request(POST);
         requests(&flaky).len() > 11
     });
+}
+
+#[test]
+fn the_default_balancing_avoids_a_failing_endpoint_but_still_ejects_it() {
+    let (broken, good) = (Backend::with(|_, _, _| false), Backend::responding(OK));
+    let spec = service(&[broken.address, good.address]);
+    let gateway = Gateway::start(
+        ListenerOptions::default(),
+        &[(Service, "s", spec), (Route, "r", route_to("s"))],
+    );
+    assert_eq!(
+        (0..40)
+            .filter(|_| status(&gateway.request(POST)) == 502)
+            .count(),
+        1
+    );
+    pass_until("the endpoint is ejected", || {
+        gateway.request(POST);
+        !gateway.endpoints.excluded(&gateway.live.load()).is_empty()
+    });
+    assert_eq!(requests(&broken).len(), 5);
 }
 
 #[test]

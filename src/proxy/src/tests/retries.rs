@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::clock::{pass, passing, run_clock};
 use super::gateway::{
-    Backend, Gateway, OK, Seen, block_until, read_until, refusing, service, status,
+    Backend, Gateway, OK, Seen, block_until, read_until, refusing, round_robin, service, status,
 };
 use crate::ListenerOptions;
 
@@ -480,7 +480,11 @@ pub(super) fn a_retry_does_not_use_a_round_robin_turn() {
     let good = Backend::responding(OK);
     let rules = json!({"rules": [{"backendRefs": [{"name": "s"}], "retry": {"codes": [503], "backoff": "0s"}}]});
     let documents = [
-        (Service, "s", service(&[busy.address, good.address])),
+        (
+            Service,
+            "s",
+            round_robin(service(&[busy.address, good.address])),
+        ),
         (Route, "r", rules),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);

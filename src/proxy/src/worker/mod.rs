@@ -6,6 +6,7 @@
 
 mod connections;
 pub(crate) mod failures;
+pub(crate) mod queue;
 pub(crate) mod sampler;
 pub(crate) mod succession;
 pub(crate) mod trials;
@@ -87,7 +88,6 @@ pub(super) struct Setup {
     pub(super) cache: Arc<SharedStore>,
     pub(super) records: Arc<RequestRecords>,
     pub(super) shapes: Arc<raftgate_table::samples::Shapes>,
-    pub(super) waiting: Arc<waiting::Shares>,
     pub(super) flow_count: Arc<NodeCount>,
     pub(super) draining: watch::Receiver<bool>,
     pub(super) commands: mpsc::UnboundedReceiver<Command>,
@@ -274,7 +274,7 @@ impl Worker {
             revision_waiters: RevisionWaiters::new(live),
             uses: uses::Uses::default(),
             udp: datagram::Ports::new(Arc::clone(&setup.flow_count)),
-            waiting: waiting::Waiting::new(Arc::clone(&setup.waiting)),
+            waiting: waiting::Waiting::default(),
             mirrors: Mirrors::default(),
             scripts: Runner::default(),
             trials: trials::WorkerTrials::default(),
@@ -417,8 +417,8 @@ async fn run_worker(setup: Setup) {
         worker.now.set(time::now());
         worker.connections.tick(worker.now());
         worker.note_buffered(shedding::TICK_BYTES);
-        worker.upstreams.tick();
         let table = worker.live.load();
+        worker.upstreams.tick(&table);
         worker.upstreams.follow_marks(&table);
         worker.release_waiting();
         let count = worker.workers.len();
@@ -426,6 +426,9 @@ async fn run_worker(setup: Setup) {
         worker.trials.tick(&table, index, count, worker.now());
         if ticks.is_multiple_of(SWEEP_TICKS) {
             worker.upstreams.sweep(&table, worker.now());
+            if index == 0 {
+                setup.endpoints.places().sweep();
+            }
             worker.sweep_middleware();
             worker.note_slow_clients();
             worker.connections.check_grants(&table);

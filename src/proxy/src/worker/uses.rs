@@ -55,8 +55,9 @@ pub(crate) struct Entry {
     table: Option<Arc<Snapshot>>,
     /// The endpoint of the current attempt.
     pub(crate) place: Option<Rc<Place>>,
-    /// The service whose buffer reads the body. The first attempt then chooses like a retry.
-    pub(crate) buffers_for: Option<Arc<Service>>,
+    /// The service whose buffer reads the body, or in whose queue the request waits. The first attempt then chooses
+    /// like a retry.
+    pub(crate) delayed_for: Option<Arc<Service>>,
     kind: Kind,
     /// Whether a drain relies on it to retry only at the service's current endpoints.
     pub(crate) is_barred: bool,
@@ -92,7 +93,7 @@ impl Entry {
             rule: self.rule.clone(),
             table: None,
             place: self.place.take(),
-            buffers_for: None,
+            delayed_for: None,
             ..*self
         }
     }
@@ -143,7 +144,7 @@ impl Entry {
             && self.kind == Kind::Request
             && match &self.place {
                 Some(place) => place.service == service,
-                None => self.buffers_for.as_ref().is_some_and(finds_another),
+                None => self.delayed_for.as_ref().is_some_and(finds_another),
             };
         self.is_barred |= is_elsewhere;
         sent.is_some() && !is_elsewhere
@@ -202,7 +203,7 @@ impl Uses {
             rule: None,
             table: None,
             place: None,
-            buffers_for: None,
+            delayed_for: None,
             kind,
             is_barred: false,
             starts_again: false,

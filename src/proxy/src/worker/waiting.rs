@@ -1,99 +1,27 @@
-//! Keeps the requests, calls and connections that wait until their service has a usable endpoint.
+//! Lets requests, calls and connections wait in their service's queue until the service has a usable endpoint.
 //!
-//! The worker's tick releases them in the order of their arrival, in batches that grow from tick to tick.
+//! Each worker with such requests releases some in every tick, in the queue's order. The batches grow with each tick.
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashMap};
-use std::net::IpAddr;
-use std::pin::pin;
-use std::sync::{Arc, LazyLock};
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-use raftgate_base::{memory, time};
+use raftgate_base::time;
 use raftgate_model::drain::DEFAULT_WAIT;
 use raftgate_model::{Name, ResourceKey, Revision};
-use raftgate_table::{CompiledRule, Matched, Service, ServiceId, Snapshot};
+use raftgate_overload::Pool;
+use raftgate_table::{CompiledRule, Service, ServiceId, Snapshot};
 use raftgate_upstream::census::Waits;
-use tokio::sync::oneshot;
 
 use super::Worker;
-use crate::connection::Downstream;
-use crate::exchange::forward::within;
+use super::queue::Waiter;
 
 /// The numbers of requests that a worker releases to a service in the first tick, and at most.
 const BATCH_MIN: usize = 16;
 const BATCH_MAX: usize = 256;
 /// The interval at which the endpoints of a service with waiting requests are probed.
 const HURRY_INTERVAL: Duration = Duration::from_millis(300);
-
-/// The number of waiting requests on a node: 30,000, or fewer under a memory limit of less than 4 GiB.
-static NODE_MAX: LazyLock<usize> = LazyLock::new(|| 30_000 * (memory::share(32) >> 20) / 128);
-
-/// A group of waiting requests that has a limit.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Group {
-    Node,
-    Team(Name),
-    Service(Name),
-    Client(IpAddr),
-}
-
-impl Group {
-    fn limit(&self, node_max: usize) -> usize {
-        match self {
-            Group::Node => node_max,
-            Group::Team(_) | Group::Service(_) => node_max / 2,
-            Group::Client(_) => node_max / 3,
-        }
-    }
-}
-
-/// The numbers of waiting requests on all workers.
-#[derive(Debug, Default)]
-pub(crate) struct Shares(Mutex<HashMap<Group, usize>>);
-
-impl Shares {
-    /// Counts a request in all its groups, unless one of them is full.
-    fn take(&self, groups: &[Group], node_max: usize) -> bool {
-        let mut counts = self.0.lock();
-        let has_room = groups.iter().all(|group| {
-            counts
-                .get(group)
-                .is_none_or(|count| *count < group.limit(node_max))
-        });
-        for group in groups.iter().filter(|_| has_room) {
-            *counts.entry(group.clone()).or_default() += 1;
-        }
-        has_room
-    }
-
-    fn give_back(&self, groups: &[Group]) {
-        let mut counts = self.0.lock();
-        for group in groups {
-            let rest = counts.remove(group).filter(|count| *count > 1);
-            counts.extend(rest.map(|count| (group.clone(), count - 1)));
-        }
-    }
-}
-
-/// A request's position in the order and the start of its wait, which it keeps if it has to wait again.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Turn {
-    number: u64,
-    since: Instant,
-}
-
-/// The facts about a request that wants to wait.
-pub(crate) struct Waiter<'a> {
-    pub(crate) matched: &'a Matched,
-    pub(crate) service: &'a Service,
-    /// The connection, whose stall ends the wait.
-    pub(crate) connection: &'a Downstream,
-    pub(crate) client: IpAddr,
-    /// The end of the request's own timeout.
-    pub(crate) deadline: Option<Instant>,
-}
 
 /// The reason why a wait ends without an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,6 +31,7 @@ pub(crate) enum NotReleased {
     TimedOut,
 }
 
+/// The facts that the queue keeps about a request.
 #[derive(Debug)]
 struct Parked {
     rule: Arc<CompiledRule>,
@@ -110,48 +39,48 @@ struct Parked {
     revision: Revision,
     /// The time at which the request runs out of time.
     end: Instant,
-    release: oneshot::Sender<()>,
 }
 
-#[derive(Debug, Default)]
-struct Queue {
-    parked: BTreeMap<u64, Parked>,
+/// A service for which requests of this worker are waiting.
+#[derive(Debug)]
+struct Blocked {
+    pool: Arc<Pool>,
+    /// The number of those requests.
+    count: u64,
     /// The size of the last batch, or 0 if the service had no endpoint then.
     batch: usize,
     hurried_at: Option<Instant>,
 }
 
 /// The waiting requests of one worker.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Waiting {
-    queues: RefCell<HashMap<ServiceId, Queue>>,
+    services: RefCell<HashMap<ServiceId, Blocked>>,
     /// The results of the waits that have ended, by service.
     ended: RefCell<HashMap<String, Waits>>,
-    next_number: Cell<u64>,
-    shares: Arc<Shares>,
 }
 
 impl Waiting {
-    pub(super) fn new(shares: Arc<Shares>) -> Waiting {
-        Waiting {
-            queues: RefCell::default(),
-            ended: RefCell::default(),
-            next_number: Cell::new(0),
-            shares,
-        }
-    }
-
     pub(super) fn count(&self, service: &str) -> u64 {
-        let queues = self.queues.borrow();
-        let own = queues.iter().filter(|(id, _)| id.name.as_str() == service);
-        own.map(|(_, queue)| queue.parked.len() as u64).sum()
+        let services = self.services.borrow();
+        let own = services
+            .iter()
+            .filter(|(id, _)| id.name.as_str() == service);
+        own.map(|(_, blocked)| blocked.count).sum()
     }
 
     pub(super) fn results(&self, service: &str) -> Waits {
-        let queues = self.queues.borrow();
-        let own = queues.iter().filter(|(id, _)| id.name.as_str() == service);
-        let parked = own.flat_map(|(_, queue)| queue.parked.values());
-        let first_end = parked.map(|parked| parked.end).min();
+        let mut first_end = None;
+        for (_, blocked) in self
+            .services
+            .borrow()
+            .iter()
+            .filter(|(id, _)| id.name.as_str() == service)
+        {
+            blocked.pool.inspect_blocked(|parked: &Parked| {
+                first_end = Some(parked.end.min(first_end.unwrap_or(parked.end)))
+            });
+        }
         Waits {
             time_left: first_end.map(|end| end.saturating_duration_since(time::now())),
             ..self
@@ -172,25 +101,25 @@ enum Ending {
     Abandoned,
 }
 
-/// A request's seat in a queue, which becomes free when this guard is dropped.
-struct Seat<'a> {
+/// Counts a waiting request for its worker, until this guard is dropped.
+struct Counted<'a> {
     worker: &'a Worker,
     service: &'a ServiceId,
-    number: u64,
-    groups: Vec<Group>,
     ending: Ending,
 }
 
-impl Drop for Seat<'_> {
+impl Drop for Counted<'_> {
     fn drop(&mut self) {
-        let Worker {
-            waiting, metrics, ..
-        } = self.worker;
-        if let Some(queue) = waiting.queues.borrow_mut().get_mut(self.service) {
-            queue.parked.remove(&self.number);
+        if let Some(blocked) = self
+            .worker
+            .waiting
+            .services
+            .borrow_mut()
+            .get_mut(self.service)
+        {
+            blocked.count -= 1;
         }
-        waiting.shares.give_back(&self.groups);
-        metrics.waiting_requests.dec();
+        self.worker.metrics.waiting_requests.dec();
         self.worker.count_wait(&self.service.name, self.ending);
     }
 }
@@ -236,99 +165,79 @@ impl Worker {
             })
     }
 
-    /// Waits until the service has a usable endpoint, or until the request's rule or service has changed.
+    /// Waits until the service has a usable endpoint, or until the request's rule or service has changed. `since` is
+    /// the start of the request's first wait, which later waits continue.
     pub(crate) async fn wait_for_endpoint(
         &self,
         waiter: Waiter<'_>,
-        turn: &mut Option<Turn>,
+        since: &mut Option<Instant>,
     ) -> Result<(), NotReleased> {
         let Waiter {
-            matched,
-            service,
-            connection,
-            ..
+            matched, service, ..
         } = waiter;
-        let waiting = &self.waiting;
-        let turn = *turn.get_or_insert_with(|| Turn {
-            number: waiting.next_number.replace(waiting.next_number.get() + 1),
-            since: time::now(),
-        });
-        let name = &service.id.name;
         // The mark may have ended since the caller's decision, and the next tick then releases the request.
-        let end = turn.since + self.wait_limit(service).unwrap_or(DEFAULT_WAIT);
-        let end = waiter.deadline.map_or(end, |deadline| deadline.min(end));
-        let mut groups = vec![
-            Group::Node,
-            Group::Service(name.clone()),
-            Group::Client(waiter.client),
-        ];
-        groups.extend(
-            matched
-                .snapshot
-                .team_of(&matched.rule.route)
-                .cloned()
-                .map(Group::Team),
-        );
-        if !waiting.shares.take(&groups, *NODE_MAX) {
-            self.count_wait(name, Ending::Failed(NotReleased::Full));
-            return Err(NotReleased::Full);
-        }
-        self.metrics.waiting_requests.inc();
-        let mut seat = Seat {
-            worker: self,
-            service: &service.id,
-            number: turn.number,
-            groups,
-            ending: Ending::Abandoned,
-        };
-        let (release, released) = oneshot::channel();
+        let end =
+            *since.get_or_insert_with(time::now) + self.wait_limit(service).unwrap_or(DEFAULT_WAIT);
         let parked = Parked {
             rule: Arc::clone(&matched.rule),
             revision: matched.snapshot.revision,
-            end,
-            release,
+            end: waiter.deadline.map_or(end, |deadline| deadline.min(end)),
         };
-        waiting
-            .queues
+        let pool = Arc::clone(self.upstreams.load(service).pool());
+        let mut seating = waiter.seating();
+        seating.details = Some(Box::new(parked));
+        let waiting = pool.block(self.applicant(&waiter), seating);
+        let new = || Blocked {
+            pool,
+            count: 0,
+            batch: 0,
+            hurried_at: None,
+        };
+        self.waiting
+            .services
             .borrow_mut()
             .entry(service.id.clone())
-            .or_default()
-            .parked
-            .insert(turn.number, parked);
-        let _active = connection.keep_active();
-        let is_released = time::now() < end
-            && within(connection, Some(end), pin!(released))
-                .await
-                .is_some();
-        let result = is_released.then_some(()).ok_or(NotReleased::TimedOut);
-        seat.ending = result.map_or_else(Ending::Failed, |()| Ending::Released);
+            .or_insert_with(new)
+            .count += 1;
+        self.metrics.waiting_requests.inc();
+        let mut counted = Counted {
+            worker: self,
+            service: &service.id,
+            ending: Ending::Abandoned,
+        };
+        let released = match waiting {
+            Ok(mut waiting) => waiter.until(end, waiting.released()).await,
+            Err(full) => Some(Err(full)),
+        };
+        let result = released
+            .ok_or(NotReleased::TimedOut)
+            .and_then(|result| result.map_err(|_| NotReleased::Full));
+        counted.ending = result.map_or_else(Ending::Failed, |()| Ending::Released);
         result
     }
 
-    /// Releases the next batch of each queue whose requests can go on.
+    /// Releases the next batch of each service whose requests can go on.
     pub(super) fn release_waiting(&self) {
-        let mut queues = self.waiting.queues.borrow_mut();
-        queues.retain(|_, queue| !queue.parked.is_empty());
-        if queues.is_empty() {
+        let mut services = self.waiting.services.borrow_mut();
+        services.retain(|_, blocked| blocked.count > 0);
+        if services.is_empty() {
             return;
         }
         let table = self.live.load();
-        for (id, queue) in queues.iter_mut() {
-            let hurries = queue
+        for (id, blocked) in services.iter_mut() {
+            let hurries = blocked
                 .hurried_at
                 .is_none_or(|at| self.now() >= at + HURRY_INTERVAL);
             if hurries {
-                queue.hurried_at = Some(self.now());
+                blocked.hurried_at = Some(self.now());
             }
             let is_open = !self.is_blocked(table.table_of(id), id, hurries);
-            let size = (2 * queue.batch).clamp(BATCH_MIN, BATCH_MAX);
-            let is_due = |_: &u64, parked: &mut Parked| is_open || !parked.is_current(&table);
-            let batch = Vec::from_iter(queue.parked.extract_if(.., is_due).take(size));
-            queue.batch = batch.len();
-            for (_, parked) in batch {
-                // This cannot fail, because a request that leaves removes its entry.
-                let _ = parked.release.send(());
-            }
+            let size = (2 * blocked.batch).clamp(BATCH_MIN, BATCH_MAX);
+            blocked.batch = blocked
+                .pool
+                .release_blocked(size, is_open, |parked: &mut Parked| {
+                    !parked.is_current(&table)
+                });
         }
     }
 
@@ -359,38 +268,5 @@ impl Parked {
             self.revision = table.revision;
         }
         is_current
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_client_service_or_team_can_take_all_places() {
-        let name = |text| Name::new(text).unwrap();
-        let groups = |team, service, client| {
-            vec![
-                Group::Node,
-                Group::Team(name(team)),
-                Group::Service(name(service)),
-                Group::Client([10, 0, 0, client].into()),
-            ]
-        };
-        let shares = Shares::default();
-        let mut taken = Vec::new();
-        for (groups, expected) in [
-            (groups("a", "a1", 1), 4),
-            (groups("a", "a1", 2), 2),
-            (groups("a", "a2", 3), 0),
-            (groups("b", "b1", 3), 4),
-            (groups("c", "c1", 4), 2),
-        ] {
-            let count = (0..12).filter(|_| shares.take(&groups, 12)).count();
-            assert_eq!(count, expected, "{groups:?}");
-            taken.extend(std::iter::repeat_n(groups, count));
-        }
-        taken.iter().for_each(|groups| shares.give_back(groups));
-        assert!(shares.0.lock().is_empty());
     }
 }

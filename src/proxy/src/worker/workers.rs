@@ -110,10 +110,10 @@ impl Proxy {
             options.metrics.upstream_connects.clone(),
         );
         let monitor = monitor.map_err(StartError::Monitor)?;
-        let checks = Arc::new(Checks::new(options.issuer_keys, options.limits));
+        let places = Arc::clone(options.endpoints.places());
+        let checks = Arc::new(Checks::new(options.issuer_keys, options.limits, places));
         let cache = Arc::default();
         let renewals = Arc::default();
-        let waiting = Arc::default();
         let budgets = Arc::new(Budgets::new(
             options.settings.clone(),
             options.memory.total(),
@@ -145,7 +145,6 @@ impl Proxy {
                 logouts: options.logouts.clone(),
                 shapes: Arc::clone(&options.shapes),
                 records: Arc::clone(&options.records),
-                waiting: Arc::clone(&waiting),
                 flow_count: Arc::clone(&flow_count),
                 budgets: Arc::clone(&budgets),
                 memory: Arc::clone(&options.memory),

@@ -559,6 +559,21 @@ impl Peer for PeerService {
         Ok(Response::new(sharing.take(sender, &request)))
     }
 
+    async fn share_places(
+        &self,
+        request: Request<pb::SharePlacesRequest>,
+    ) -> Reply<pb::SharePlacesResponse> {
+        let (request, sender) = split_request(request);
+        self.shared
+            .core
+            .identity
+            .admit_any(request.header.as_ref(), sender)?;
+        let sharing = self.shared.attached.place_sharing.get();
+        let sharing = sharing.ok_or_else(|| refused("this node is not sharing places yet"))?;
+        sharing.take(sender_of(request.header.as_ref()), request);
+        Ok(Response::new(pb::SharePlacesResponse {}))
+    }
+
     async fn share_authority(
         &self,
         request: Request<pb::ShareAuthorityRequest>,

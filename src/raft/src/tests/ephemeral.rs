@@ -367,7 +367,7 @@ async fn the_proxy_certificate_allows_only_the_calls_of_an_ephemeral_node() {
     refused!(only, { forwarded: true }: join JoinRequest);
     refused!("the certificate is for ephemeral nodes", { header: Some(cluster.strange_header(2)) }:
         read_index ReadIndexRequest, share_counts ShareCountsRequest, leave LeaveRequest,
-        exchange_status ExchangeStatusRequest);
+        exchange_status ExchangeStatusRequest, share_places SharePlacesRequest);
     let protocol = raftgate_testing::in_repository("proto/peer.proto");
     let protocol = std::fs::read_to_string(protocol).unwrap();
     let declared = protocol.lines();

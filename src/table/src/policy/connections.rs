@@ -8,7 +8,9 @@ use raftgate_model::Name;
 use raftgate_model::spec::PolicySpec;
 use raftgate_model::step_verdict::StepResult::Refuses;
 
-use super::{CheckedStep, Checks, NoAuthService, Question, Section, decide, explain_passed};
+use super::{
+    CheckedStep, Checks, NoAuthService, Passed, Question, Section, decide, explain_passed,
+};
 use crate::{AttachedPolicy, Matched};
 
 /// The reason why a section that needs a request closes a connection.
@@ -42,6 +44,7 @@ pub fn section_for_requests(spec: &PolicySpec) -> Option<Section> {
         Section::Authentication,
         Section::ExternalAuth,
         Section::Access,
+        Section::CallerConcurrency,
         Section::CallerRateLimit,
     ];
     sections
@@ -80,7 +83,7 @@ impl<'a> Connection<'a> {
     /// # Errors
     ///
     /// Returns the first rejection.
-    pub async fn decide(self, chain: &[AttachedPolicy], checks: &Checks) -> Result<(), Closed> {
+    pub async fn decide(self, chain: &[AttachedPolicy], checks: &Checks) -> Result<Passed, Closed> {
         if let Some((index, section)) = self.first_for_requests(chain) {
             return Err(Closed {
                 policy: chain[index].name.clone(),
@@ -89,7 +92,7 @@ impl<'a> Connection<'a> {
             });
         }
         let decided = decide(chain, &self.question(), checks, &NoAuthService).await;
-        decided.map(drop).map_err(|refusal| Closed {
+        decided.map_err(|refusal| Closed {
             detail: refusal.reason.detail().into_owned(),
             policy: refusal.policy,
             section: refusal.section,

@@ -85,7 +85,10 @@ pub async fn explain_passed(
     for (policy, attached, section) in steps(chain) {
         let needs_credentials = matches!(
             section,
-            Section::Authentication | Section::Access | Section::CallerRateLimit
+            Section::Authentication
+                | Section::Access
+                | Section::CallerConcurrency
+                | Section::CallerRateLimit
         );
         let verdict = match is_refused {
             true => NotRun.with("reached"),
@@ -135,11 +138,14 @@ impl<S: AuthService> Evaluation<'_, S> {
             (section, self.passed.limits.last(), limit)
         {
             let bucket =
-                rate_limits::described(limit, self.question, &self.callers_for(&attached.name));
+                rate_limits::described(&limit.by, self.question, &self.callers_for(&attached.name));
             return Passes.because(format!(
                 "{} of {} left for {bucket}",
                 state.left, state.quota.burst
             ));
+        }
+        if matches!(section, Section::Concurrency | Section::CallerConcurrency) {
+            return Passes.because(self.open_requests(attached).unwrap_or_default());
         }
         match (section, self.question.client, self.passed.callers.last()) {
             (Section::Addresses, Some(address), _) => Passes.because(format!("address {address}")),

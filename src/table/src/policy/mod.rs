@@ -7,11 +7,11 @@
 //! |---|---|---|
 //! | `addresses` | 403 | |
 //! | `respond` | the configured response | the policy closest to the rule wins |
-//! | `rateLimit` | 429 | limits that do not depend on the caller |
+//! | `concurrency`, `rateLimit` | 429 | limits that do not depend on the caller |
 //! | `authentication` | 401, 403, 429 or 503 | see below |
 //! | `externalAuth` | the service's response | 503 if the service does not respond |
 //! | `access` | 403 | |
-//! | `rateLimit` | 429 | limits by consumer, group or claim |
+//! | `concurrency`, `rateLimit` | 429 | limits by consumer, group or claim |
 //!
 //! Authentication normally rejects with 401. It uses 403 if only a client certificate would be
 //! accepted, 429 after too many wrong passwords, and 503 if too many passwords are being checked.
@@ -33,6 +33,7 @@ mod connections;
 mod consumer_tokens;
 mod credentials;
 mod explanation;
+mod fairness;
 mod grants;
 mod guesses;
 mod hashes;
@@ -61,11 +62,11 @@ use std::time::Instant;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use raftgate_base::limits::Limits;
-use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_model::spec::{
     AccessRule, AddressRules, Authentication, ClaimRule, ExternalAuth, FixedResponse,
 };
+use raftgate_overload::{Place, Places};
 
 pub use self::authentication::NO_CREDENTIAL;
 use self::authentication::{Context, authenticate, query_credentials};
@@ -82,6 +83,7 @@ pub use self::connections::{Closed, Connection, section_for_requests};
 pub use self::credentials::{cookie_value, cookie_values, parameter_value};
 pub use self::explanation::{CheckedStep, explain_passed};
 pub use self::explanation::{Step, explain};
+pub use self::fairness::Standing;
 pub use self::grants::Grant;
 pub use self::issuer_keys::{IssuerKeys, KEPT, KeySet, Provider};
 pub use self::key_owner::key_owner;
@@ -105,7 +107,7 @@ use self::tokens::Tokens;
 pub use self::tokens::{Purpose, TokenError, UNKNOWN_KEY, denies_email, unverified_claims};
 pub use self::withheld::{IdentityHeaders, hide};
 
-use crate::{AttachedPolicy, Consumer, Consumers, Matched, Policy};
+use crate::{AttachedPolicy, Consumer, Consumers, Matched};
 
 /// The request to evaluate.
 #[derive(Debug)]
@@ -166,6 +168,8 @@ pub struct Passed {
     pub cookies: Vec<HeaderValue>,
     /// The state of each evaluated rate limit.
     pub limits: Vec<LimitState>,
+    /// The places of `concurrency`, which the request must keep until it ends.
+    pub places: Vec<Arc<Place>>,
 }
 
 /// Adds the `new` headers, replacing any existing headers with the same names. If two policies set
@@ -186,14 +190,16 @@ pub struct Checks {
     providers: introspection::Providers,
     issuers: Arc<IssuerKeys>,
     limits: Arc<Limits>,
+    places: Arc<Places>,
 }
 
 impl Checks {
-    /// Creates checks that use these issuer keys and rate limit counters.
-    pub fn new(issuers: Arc<IssuerKeys>, limits: Arc<Limits>) -> Checks {
+    /// Creates checks that use these issuer keys, rate limit counters and places.
+    pub fn new(issuers: Arc<IssuerKeys>, limits: Arc<Limits>, places: Arc<Places>) -> Checks {
         Checks {
             issuers,
             limits,
+            places,
             ..Checks::default()
         }
     }
@@ -332,12 +338,20 @@ impl<S: AuthService> Evaluation<'_, S> {
                 .respond
                 .as_ref()
                 .map_or(StepOutcome::Passes, |response| self.respond(response)),
-            Section::RateLimit | Section::CallerRateLimit
+            Section::Concurrency
+            | Section::CallerConcurrency
+            | Section::RateLimit
+            | Section::CallerRateLimit
                 if self.counted.contains(&attached.name) =>
             {
                 StepOutcome::Passes
             }
-            Section::CallerRateLimit if self.preflight.is_some() => EXEMPT_PREFLIGHT,
+            Section::CallerConcurrency | Section::CallerRateLimit if self.preflight.is_some() => {
+                EXEMPT_PREFLIGHT
+            }
+            Section::Concurrency | Section::CallerConcurrency => {
+                Box::pin(self.concurrency(attached)).await
+            }
             Section::RateLimit | Section::CallerRateLimit => self.rate_limit(attached),
             Section::Authentication => match &spec.authentication {
                 None => StepOutcome::Passes,
@@ -432,65 +446,6 @@ impl<S: AuthService> Evaluation<'_, S> {
             true => StepOutcome::Exempt("the address is exempt"),
             false => StepOutcome::Refuses(Reason::Responds(Arc::clone(response))),
         }
-    }
-
-    fn rate_limit(&mut self, attached: &AttachedPolicy) -> StepOutcome {
-        let Some(policy) = &attached.policy else {
-            return StepOutcome::Passes;
-        };
-        let Some(settings) = &policy.spec.rate_limit else {
-            return StepOutcome::Passes;
-        };
-        let now =
-            *self.counted_at[usize::from(settings.needs_caller())].get_or_insert_with(time::now);
-        let ask = |policy: &Policy, settings, counts| {
-            rate_limits::ask(
-                &self.checks.limits,
-                policy,
-                settings,
-                self.question,
-                &self.callers_for(&policy.name),
-                counts,
-                now,
-            )
-        };
-        // A request must not count against this limit if a later limit in this step rejects it.
-        // Otherwise, retries after 429s from a per-second limit would use up an hourly quota.
-        let later = self
-            .chain
-            .iter()
-            .skip_while(|other| !std::ptr::eq(*other, attached))
-            .skip(1)
-            .filter(|other| !self.counted.contains(&other.name));
-        let waits = later.filter_map(|other| {
-            let limit = other
-                .spec()?
-                .rate_limit
-                .as_deref()
-                .filter(|limit| limit.needs_caller() == settings.needs_caller())?;
-            let (state, passes) = ask(other.policy.as_deref()?, limit, false);
-            (!passes).then_some(state.next_within)
-        });
-        let later_wait = waits.max();
-        let (state, passes) = ask(policy, settings, self.counts && later_wait.is_none());
-        let refusal = || {
-            let of = if self.counts {
-                String::new()
-            } else {
-                rate_limits::described(settings, self.question, &self.callers_for(&policy.name))
-            };
-            Reason::TooMany {
-                wait: state.next_within.max(later_wait.unwrap_or_default()),
-                of,
-            }
-        };
-        let verdict = if passes {
-            StepOutcome::Passes
-        } else {
-            StepOutcome::Refuses(refusal())
-        };
-        self.passed.limits.push(state);
-        verdict
     }
 
     async fn external(&mut self, settings: &ExternalAuth) -> StepOutcome {

@@ -13,8 +13,8 @@ use raftgate_model::Name;
 use raftgate_model::spec::{LimitKey, Quota, RateLimit};
 use serde_json::Value;
 
-use super::{Caller, Question};
-use crate::{Policy, Snapshot};
+use super::{AuthService, Caller, Evaluation, Question, Reason, StepOutcome};
+use crate::{AttachedPolicy, Policy, Snapshot};
 
 /// The state of a rate limit after a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,9 +31,70 @@ pub struct LimitState {
     pub next_within: Duration,
 }
 
+impl<S: AuthService> Evaluation<'_, S> {
+    pub(super) fn rate_limit(&mut self, attached: &AttachedPolicy) -> StepOutcome {
+        let Some(policy) = &attached.policy else {
+            return StepOutcome::Passes;
+        };
+        let Some(settings) = &policy.spec.rate_limit else {
+            return StepOutcome::Passes;
+        };
+        let now =
+            *self.counted_at[usize::from(settings.needs_caller())].get_or_insert_with(time::now);
+        let check = |policy: &Policy, settings, counts| {
+            ask(
+                &self.checks.limits,
+                policy,
+                settings,
+                self.question,
+                &self.callers_for(&policy.name),
+                counts,
+                now,
+            )
+        };
+        // A request must not count against this limit if a later limit in this step rejects it.
+        // Otherwise, retries after 429s from a per-second limit would use up an hourly quota.
+        let later = self
+            .chain
+            .iter()
+            .skip_while(|other| !std::ptr::eq(*other, attached))
+            .skip(1)
+            .filter(|other| !self.counted.contains(&other.name));
+        let waits = later.filter_map(|other| {
+            let limit = other
+                .spec()?
+                .rate_limit
+                .as_deref()
+                .filter(|limit| limit.needs_caller() == settings.needs_caller())?;
+            let (state, passes) = check(other.policy.as_deref()?, limit, false);
+            (!passes).then_some(state.next_within)
+        });
+        let later_wait = waits.max();
+        let (state, passes) = check(policy, settings, self.counts && later_wait.is_none());
+        let refusal = || {
+            let of = if self.counts {
+                String::new()
+            } else {
+                described(&settings.by, self.question, &self.callers_for(&policy.name))
+            };
+            Reason::TooMany {
+                wait: state.next_within.max(later_wait.unwrap_or_default()),
+                of,
+            }
+        };
+        let verdict = if passes {
+            StepOutcome::Passes
+        } else {
+            StepOutcome::Refuses(refusal())
+        };
+        self.passed.limits.push(state);
+        verdict
+    }
+}
+
 /// Applies the limit defined by `policy`, and returns the limit's state and whether the request is
 /// allowed. Consumes quota only if `counts` is set.
-pub(super) fn ask(
+fn ask(
     limits: &Limits,
     policy: &Policy,
     settings: &RateLimit,
@@ -42,7 +103,9 @@ pub(super) fn ask(
     counts: bool,
     now: Instant,
 ) -> (LimitState, bool) {
-    let quota = quota(settings, callers);
+    let quota = of_groups(&settings.groups, callers)
+        .max()
+        .unwrap_or(settings.quota);
     let (mut key, rate) = identify(limits, policy, quota, settings.per);
     settings
         .by
@@ -140,24 +203,25 @@ pub fn limit_usage<'t>(limits: &Limits, table: &'t Snapshot) -> Vec<(&'t Name, L
     usages
 }
 
-/// Returns the highest quota among the callers' groups, or else the default quota.
-fn quota(settings: &RateLimit, callers: &[Caller]) -> Quota {
-    let is_in = |group: &str| {
-        callers
-            .iter()
-            .any(|caller| caller.groups.iter().any(|own| **own == *group))
-    };
-    let group_quotas = settings
-        .groups
+/// Returns the settings of the groups that a caller is in.
+pub(super) fn of_groups<T: Copy>(
+    groups: &[(Box<str>, T)],
+    callers: &[Caller],
+) -> impl Iterator<Item = T> {
+    let own = groups
         .iter()
-        .filter(|(group, _)| is_in(group))
-        .map(|(_, quota)| *quota);
-    group_quotas.max().unwrap_or(settings.quota)
+        .filter(|(group, _)| callers.iter().any(|caller| caller.groups.contains(group)));
+    own.map(|(_, setting)| *setting)
 }
 
 /// Adds one part to a bucket key, prefixed with a type byte. Falls back to the client's address if
 /// the request has no value for the part.
-fn write(key: &mut KeyHasher, part: &LimitKey, question: &Question<'_>, callers: &[Caller]) {
+pub(super) fn write(
+    key: &mut KeyHasher,
+    part: &LimitKey,
+    question: &Question<'_>,
+    callers: &[Caller],
+) {
     let consumer = || callers.iter().find_map(|caller| caller.consumer.as_ref());
     let (kind, value): (u8, Option<&[u8]>) = match part {
         LimitKey::Address => (b'a', None),
@@ -202,12 +266,12 @@ fn header_key<'q>(question: &Question<'q>, name: &HeaderName) -> Option<&'q [u8]
         .map(|value| value.as_bytes())
 }
 
-fn write_part(key: &mut KeyHasher, kind: u8, value: &[u8]) {
+pub(super) fn write_part(key: &mut KeyHasher, kind: u8, value: &[u8]) {
     key.write_number(kind.into());
     key.write(value);
 }
 
-fn write_address(key: &mut KeyHasher, address: Option<IpAddr>) {
+pub(super) fn write_address(key: &mut KeyHasher, address: Option<IpAddr>) {
     match address {
         Some(IpAddr::V4(address)) => write_part(key, b'a', &address.octets()),
         // An IPv6 client usually controls its whole /64.
@@ -217,11 +281,7 @@ fn write_address(key: &mut KeyHasher, address: Option<IpAddr>) {
 }
 
 /// Returns a human-readable description of a request's bucket.
-pub(super) fn described(
-    settings: &RateLimit,
-    question: &Question<'_>,
-    callers: &[Caller],
-) -> String {
+pub(super) fn described(keys: &[LimitKey], question: &Question<'_>, callers: &[Caller]) -> String {
     let address = || match question.client {
         Some(IpAddr::V6(address)) => {
             let network = Ipv6Addr::from(u128::from(address) & !u128::from(u64::MAX));
@@ -231,7 +291,7 @@ pub(super) fn described(
         None => "clients without an address".to_owned(),
     };
     let mut text = String::new();
-    for part in &settings.by {
+    for part in keys {
         let value = match part {
             LimitKey::Address => None,
             LimitKey::Consumer => callers

@@ -50,6 +50,13 @@ pub enum Reason {
         /// A description of the bucket. Only set for explanations.
         of: String,
     },
+    /// The caller has as many open requests as `concurrency` allows.
+    TooManyOpen {
+        /// The number of those requests.
+        limit: u32,
+        /// The time after which the caller should try again.
+        wait: Duration,
+    },
     /// Too many wrong passwords or opaque tokens came from the address.
     WrongPasswords(Duration),
     /// Too many passwords are being checked.
@@ -89,6 +96,9 @@ impl Reason {
             Reason::NoAnswer(reason) => (*reason).into(),
             Reason::NoKeys => "the token issuer's keys cannot be fetched".into(),
             Reason::Busy => "too many passwords are being checked".into(),
+            Reason::TooManyOpen { limit, .. } => {
+                format!("too many open requests; the limit is {limit}").into()
+            }
             Reason::TooMany { of, .. } if of.is_empty() => "too many requests".into(),
             Reason::TooMany { wait, of } => format!(
                 "no requests left for {of}; the next is allowed in {} s",

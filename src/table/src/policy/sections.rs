@@ -11,6 +11,8 @@ pub enum Section {
     Addresses,
     /// A fixed response from the gateway.
     Respond,
+    /// Limits on open requests that apply before authentication. A request that they refuse uses up no rate limit.
+    Concurrency,
     /// Rate limits that apply before authentication.
     RateLimit,
     /// Authentication of the caller.
@@ -19,18 +21,22 @@ pub enum Section {
     ExternalAuth,
     /// Access rules for callers and methods.
     Access,
+    /// Limits on open requests that depend on the authenticated caller.
+    CallerConcurrency,
     /// Rate limits that depend on the authenticated caller.
     CallerRateLimit,
 }
 
 impl Section {
-    const ALL: [Section; 7] = [
+    const ALL: [Section; 9] = [
         Section::Addresses,
         Section::Respond,
+        Section::Concurrency,
         Section::RateLimit,
         Section::Authentication,
         Section::ExternalAuth,
         Section::Access,
+        Section::CallerConcurrency,
         Section::CallerRateLimit,
     ];
 
@@ -40,6 +46,7 @@ impl Section {
             Section::Addresses => "addresses",
             Section::Respond => "respond",
             Section::RateLimit | Section::CallerRateLimit => "rateLimit",
+            Section::Concurrency | Section::CallerConcurrency => "concurrency",
             Section::Authentication => "authentication",
             Section::ExternalAuth => "externalAuth",
             Section::Access => "access",
@@ -56,6 +63,14 @@ impl Section {
                 .is_some_and(|limit| !limit.needs_caller()),
             Section::CallerRateLimit => spec
                 .rate_limit
+                .as_ref()
+                .is_some_and(|limit| limit.needs_caller()),
+            Section::Concurrency => spec
+                .concurrency
+                .as_ref()
+                .is_some_and(|limit| !limit.needs_caller()),
+            Section::CallerConcurrency => spec
+                .concurrency
                 .as_ref()
                 .is_some_and(|limit| limit.needs_caller()),
             Section::Authentication => spec.authentication.is_some(),

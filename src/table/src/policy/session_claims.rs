@@ -79,10 +79,7 @@ fn groups_of<'a>(spec: &'a PolicySpec, claim: &'a ClaimPath) -> impl Iterator<It
         let by_claim = rule.claims.iter().filter(move |it| it.claim == *claim);
         rule.groups.iter().chain(by_claim.flat_map(|it| &it.values))
     });
-    let of_limit = spec.rate_limit.iter().flat_map(|it| &it.groups);
-    of_access
-        .chain(of_limit.map(|(name, _)| name))
-        .map(|it| &**it)
+    of_access.map(|it| &**it).chain(spec.groups_with_settings())
 }
 
 fn digest(groups: &BTreeSet<&str>) -> String {

@@ -10,11 +10,13 @@ use http::uri::Scheme;
 use http::{Request, Response, StatusCode};
 
 use super::Endpoint;
+use super::lingering::{Awaiting, Claims};
 use super::logins::{Binding, Logins, binds_connection, logs_connection_in};
 use super::response_body::UpstreamBody;
 use crate::body::RequestBody;
 use crate::error::{ExchangeError, SendError};
-use crate::http1::Http1;
+use crate::http1::{Http1, Http1Error};
+
 use crate::http2::{Exchange, Slot, Unsent};
 
 thread_local! {
@@ -51,13 +53,15 @@ impl Connection {
         request: Box<Request<RequestBody>>,
         inform: impl FnMut(Response<()>),
     ) -> impl Future<Output = Result<Response<UpstreamBody>, SendError>> {
-        self.send_for(Weak::new(), endpoint, request, inform)
+        self.send_for(Weak::new(), None, endpoint, request, inform)
     }
 
-    /// Like [`Connection::send`], but keeps a connection that is logged in for `client`.
+    /// Like [`Connection::send`], but keeps a connection that is logged in for `client`. If the future is dropped, an
+    /// HTTP/1.1 connection keeps the `claims` until the backend has finished.
     pub fn send_for(
         self,
         client: Weak<Logins>,
+        claims: Option<Claims>,
         endpoint: &Rc<Endpoint>,
         request: Box<Request<RequestBody>>,
         inform: impl FnMut(Response<()>),
@@ -72,8 +76,12 @@ impl Connection {
                     });
                 }
                 connection.begin(request);
+                let claims = claims.map(|claims| Box::new((claims, Rc::clone(endpoint))));
                 Either::Left(http1_response(
-                    connection,
+                    Awaiting {
+                        connection: Some(connection),
+                        claims,
+                    },
                     Rc::clone(endpoint),
                     client,
                     inform,
@@ -124,21 +132,30 @@ async fn http2_response(
 /// request with a body is sent immediately, because the body would drop out of the CPU cache while
 /// it waited, which costs more than the wake-up. So is the only request in flight.
 async fn http1_response(
-    mut connection: Box<Http1>,
+    mut awaiting: Awaiting,
     endpoint: Rc<Endpoint>,
     client: Weak<Logins>,
     mut inform: impl FnMut(Response<()>),
 ) -> Result<Response<UpstreamBody>, SendError> {
     let (is_alone, _counted) = AWAITING.with(|all| (Rc::strong_count(all) == 1, Rc::clone(all)));
-    let mut is_next_turn = is_alone || connection.has_body();
+    let mut is_next_turn = is_alone || awaiting.connection().has_body();
     let received = poll_fn(|cx| {
         if !mem::replace(&mut is_next_turn, true) {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        connection.poll_head(cx, &mut inform)
+        awaiting.connection().poll_head(cx, &mut inform)
     });
-    match received.await {
+    let received = match received.await {
+        // The client has broken off, so the connection lingers.
+        Err(error @ Http1Error::Body(_)) if awaiting.claims.is_some() => {
+            let is_unsent = awaiting.connection().is_unsent();
+            return Err(endpoint.failed(ExchangeError::Http1(error), None, is_unsent));
+        }
+        received => received,
+    };
+    let mut connection = awaiting.end();
+    match received {
         Ok(response) => {
             if connection.binding.is_some() || binds_connection(response.headers()) {
                 if let Some(logins) = client.upgrade() {

@@ -9,6 +9,7 @@
 //! | `counted_stream` | counts a connection as long as it is open |
 //! | `connection` | sends a request over an idle, new or shared connection |
 //! | `idle` | limits the idle HTTP/1.1 connections of a worker, and lists its endpoints for drains |
+//! | `lingering` | keeps the places of a request whose client has left |
 //! | `logins` | keeps a connection that is logged in for its client |
 //! | `pending_connections`, `wait_queue` | which request gets which connection |
 //! | `pool` | keeps and closes an endpoint's idle connections |
@@ -19,6 +20,7 @@ pub(super) mod connection;
 pub(super) mod counted_stream;
 mod datagrams;
 pub(super) mod idle;
+pub(super) mod lingering;
 pub(super) mod logins;
 pub(super) mod pending_connections;
 mod pool;

@@ -1,5 +1,6 @@
 //! An HTTP/1.1 connection to a backend, which carries one exchange at a time.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -8,7 +9,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use http::{Request, Response, StatusCode};
 use http_body::{Frame, SizeHint};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 
 use super::super::body::RequestBody;
 use super::error::Http1Error;
@@ -178,6 +179,14 @@ impl Http1 {
     /// Returns true if it is certain that no part of the request was sent.
     pub(crate) fn is_unsent(&self) -> bool {
         self.outgoing.is_unsent()
+    }
+
+    /// Drops the rest of the request, closes the sending side, and waits for the response's headers. Returns false if
+    /// the backend closes instead.
+    pub(crate) async fn half_close(&mut self) -> bool {
+        self.outgoing = Outgoing::new();
+        self.wire.shutdown().await.is_ok()
+            && poll_fn(|cx| self.poll_head(cx, &mut |_| {})).await.is_ok()
     }
 
     /// Takes back the request after a failure, if no response has started and the body can be

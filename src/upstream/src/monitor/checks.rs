@@ -139,7 +139,11 @@ async fn run(
             health.note_opened(time::now());
         }
         let is_lag = result.is_err() && elapsed > policy.timeout + LAG;
-        if !is_lag {
+        let is_busy = result.is_err()
+            && elapsed >= policy.timeout
+            && has_result.get()
+            && health.is_busy(time::now());
+        if !is_lag && !is_busy {
             let is_pass = result.is_ok();
             note(&endpoint, policy, &health, result);
             if !has_result.replace(true) || is_pass {

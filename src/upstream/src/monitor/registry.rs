@@ -7,6 +7,7 @@ use std::time::{Instant, SystemTime};
 use parking_lot::Mutex;
 use raftgate_base::time;
 use raftgate_model::Name;
+use raftgate_overload::Places;
 use raftgate_table::{Service, ServiceId, Snapshot};
 use tokio::sync::{mpsc, oneshot};
 
@@ -20,6 +21,10 @@ use crate::overload::ServiceLoad;
 use futures_util::future::join_all;
 use std::net::SocketAddr;
 use std::time::Duration;
+
+/// The number of recent failures from which an endpoint can count as failing, and the most that a node reports.
+const FAILURES_MIN: u64 = 10;
+const FAILING_MAX: usize = 100;
 
 /// The health records of one service's endpoints.
 type Endpoints = HashMap<EndpointId, Weak<EndpointHealth>>;
@@ -51,6 +56,7 @@ pub struct EndpointRegistry {
     services: Mutex<HashMap<ServiceId, Endpoints>>,
     excluded: Arc<ExcludedEndpoints>,
     loads: Mutex<HashMap<ServiceId, Weak<ServiceLoad>>>,
+    places: Arc<Places>,
     /// Held while an endpoint is being ejected, so that two workers cannot concurrently eject a
     /// service's last two endpoints.
     pub(crate) ejecting: Mutex<()>,
@@ -73,12 +79,18 @@ impl EndpointRegistry {
             services: Mutex::default(),
             excluded: Arc::default(),
             loads: Mutex::default(),
+            places: Arc::default(),
             ejecting: Mutex::default(),
             first_round: Mutex::default(),
             new_names: Mutex::new(Some(new_names)),
             prober: OnceLock::new(),
             processes: Mutex::default(),
         }
+    }
+
+    /// Returns the node's places, of services and of callers.
+    pub fn places(&self) -> &Arc<Places> {
+        &self.places
     }
 
     /// Includes a process in [`EndpointRegistry::census`], until it is dropped.
@@ -162,7 +174,7 @@ impl EndpointRegistry {
                 .values()
                 .filter_map(Weak::upgrade)
                 .any(|health| health.is_checked_healthy());
-        let new = EndpointHealth::of(&service.id, id, &self.excluded);
+        let new = EndpointHealth::of(&service.id, id, &self.excluded, self.load(&service.id));
         if has_healthy {
             new.await_check();
         }
@@ -197,27 +209,35 @@ impl EndpointRegistry {
         all.map(|health| health.requests_in_flight()).sum()
     }
 
-    /// Returns the load of a service that has limits or a breaker. This takes a lock, so do not
-    /// call it per request.
-    pub(crate) fn load(&self, service: &Service) -> Option<Arc<ServiceLoad>> {
-        let policy = service.spec.overload.as_ref()?;
+    /// Returns the load of a service. This takes a lock, so do not call it per request.
+    pub fn load(&self, service: &ServiceId) -> Arc<ServiceLoad> {
         let mut loads = self.loads.lock();
-        let load = loads
-            .get(&service.id)
+        loads
+            .get(service)
             .and_then(Weak::upgrade)
             .unwrap_or_else(|| {
-                loads.retain(|_, load| load.strong_count() > 0);
-                let new = Arc::default();
-                loads.insert(service.id.clone(), Arc::downgrade(&new));
+                if loads.len() == loads.capacity() {
+                    loads.retain(|_, load| load.strong_count() > 0);
+                }
+                let new = Arc::new(ServiceLoad::new(service, &self.places));
+                loads.insert(service.clone(), Arc::downgrade(&new));
                 new
-            });
-        load.limit_connections(policy.limits.max_connections);
-        Some(load)
+            })
+    }
+
+    /// Returns the loads of the services that this node uses.
+    pub fn loads(&self) -> Vec<(ServiceId, Arc<ServiceLoad>)> {
+        let loads = self.loads.lock();
+        loads
+            .iter()
+            .filter_map(|(id, load)| Some((id.clone(), load.upgrade()?)))
+            .collect()
     }
 
     /// Returns the time at which the service gets requests again, if its breaker is open.
     pub fn open_until(&self, service: &Service) -> Option<SystemTime> {
-        self.load(service)?.open_until().map(system_time)
+        service.spec.overload.as_ref()?.breaker.as_ref()?;
+        self.load(&service.id).open_until().map(system_time)
     }
 
     /// Returns the services whose breaker is open, each with the time until which it stays open.
@@ -323,6 +343,40 @@ impl EndpointRegistry {
         let mut excluded: Vec<_> = self.excluded.all().into_iter().filter_map(report).collect();
         excluded.sort_by(|(one, first, _), (other, second, _)| (one, first).cmp(&(other, second)));
         excluded
+    }
+
+    /// Returns the addresses of endpoints in `table` that fail almost all of their requests with a response. That
+    /// ejects none by default, but the balancing avoids them, so their routes have few errors.
+    pub fn failing(&self, table: &Snapshot) -> Vec<(Name, String)> {
+        let now = time::now();
+        let mut all = Vec::new();
+        for endpoints in self.services.lock().values() {
+            all.extend(endpoints.values().filter_map(Weak::upgrade));
+        }
+        let failing = all.iter().filter(|health| {
+            let recent = health.recent(now);
+            let responded = recent
+                .failures
+                .saturating_sub(recent.requests.saturating_sub(recent.responses));
+            responded >= FAILURES_MIN
+                && 10 * responded >= 9 * recent.requests
+                && !health.is_excluded()
+        });
+        let named = failing.take(FAILING_MAX).filter_map(|health| {
+            let Owner {
+                service, endpoint, ..
+            } = health.owner.as_ref()?;
+            let current = table
+                .service(&service.name)
+                .filter(|current| current.id == *service)?;
+            let mut weighted = current
+                .endpoints()
+                .iter()
+                .filter(|listed| listed.weight > 0);
+            let listed = weighted.find(|listed| *listed.address == *endpoint.address)?;
+            Some((service.name.clone(), listed.address.to_string()))
+        });
+        named.collect()
     }
 
     /// Forgets a service if none of its endpoints is in use.

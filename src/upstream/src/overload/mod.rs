@@ -1,67 +1,56 @@
-//! Tracks the load of a service across all workers of a node, and decides whether to admit more
-//! requests.
-//!
-//! Only services with `limits` or a `breaker` are tracked. Requests to other services bypass this
-//! module.
+//! Tracks the load of a service across all workers of a node.
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `slots` | limits requests in progress and connections, with a queue |
+//! | `queue` | derives the limits of the service's queue, which is in [`raftgate_overload`] |
+//! | `slots` | limits the open connections |
 //! | `retry_budget` | limits retries in proportion to requests |
 //! | `breaker` | stops requests while too many fail |
 //!
-//! A foreign team is a team that routes to a service which it does not own. It can use half of each limit,
-//! and has its own retry budget.
+//! A foreign team is a team that routes to a service which it does not own. It has its own retry budget.
 
 mod breaker;
+mod queue;
 mod retry_budget;
 mod slots;
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raftgate_base::time;
 use raftgate_model::Name;
-use raftgate_model::spec::{OverloadPolicy, ServiceSpec};
+use raftgate_model::spec::OverloadPolicy;
+use raftgate_overload::{Places, Pool, Watch};
+use raftgate_table::ServiceId;
 
 use self::breaker::Breaker;
+pub use self::queue::Refused;
 use self::retry_budget::RetryBudget;
 pub(super) use self::slots::Slot;
 
 use self::slots::Slots;
 
 /// The load of one service.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ServiceLoad {
-    requests: Arc<Slots>,
+    /// The times that show whether the service is overloaded.
+    pub watch: Watch,
+    places: Arc<Places>,
+    /// The key of the service's pool, which is the same on all nodes.
+    key: u64,
+    pool: OnceLock<Arc<Pool>>,
     connections: Arc<Slots>,
     /// The maximum number of connections, or zero for no limit.
     connections_max: AtomicU32,
     retries: Arc<Mutex<RetryBudget>>,
     breaker: Mutex<Breaker>,
-    teams: Mutex<HashMap<Name, TeamLoad>>,
+    retries_of_teams: Mutex<HashMap<Name, Arc<Mutex<RetryBudget>>>>,
 }
 
-/// One foreign team's part of the load.
-#[derive(Debug, Clone)]
-struct TeamLoad {
-    requests: Arc<Slots>,
-    retries: Arc<Mutex<RetryBudget>>,
-}
-
-/// The reason why a request to a service was refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refused {
-    /// `maxRequests` is reached, and the queue is full or the wait timed out.
-    Requests,
-    /// The circuit breaker is open. The value is the remaining time for which it stays open.
-    Breaker(Duration),
-}
-
-/// A permit for one request to a service. It counts towards the limits until it is dropped.
+/// A request that the breaker has let through, and that may use the retry budget.
 #[derive(Debug)]
 pub struct Admission {
     load: Arc<ServiceLoad>,
@@ -69,80 +58,33 @@ pub struct Admission {
     /// True while the breaker is waiting for the outcome.
     owes_outcome: bool,
     retries: Arc<Mutex<RetryBudget>>,
-    _slot: Option<Slot>,
-    team_slot: Option<Slot>,
 }
 
 impl ServiceLoad {
-    /// Admits a request, waiting up to `wait_max` for a free slot.
+    pub(crate) fn new(service: &ServiceId, places: &Arc<Places>) -> ServiceLoad {
+        ServiceLoad {
+            watch: Watch::default(),
+            places: Arc::clone(places),
+            key: queue::key_of(service),
+            pool: OnceLock::new(),
+            connections: Arc::default(),
+            connections_max: AtomicU32::new(0),
+            retries: Arc::default(),
+            breaker: Mutex::default(),
+            retries_of_teams: Mutex::default(),
+        }
+    }
+
+    /// Admits a request of the service's owner, or of the team `foreign`.
     ///
     /// # Errors
     ///
-    /// Fails if the service has too many requests or its breaker is open.
-    pub async fn admit(
+    /// Fails if the breaker is open.
+    pub fn admit(
         self: &Arc<Self>,
         policy: &Arc<OverloadPolicy>,
-        wait_max: Duration,
+        foreign: Option<&Name>,
     ) -> Result<Admission, Refused> {
-        self.enter(policy, policy.limits.max_pending, wait_max, &self.retries)
-            .await
-    }
-
-    /// Like [`ServiceLoad::admit`], but for a request of the team `foreign`.
-    pub async fn admit_foreign_team(
-        self: &Arc<Self>,
-        policy: &Arc<OverloadPolicy>,
-        service: &ServiceSpec,
-        foreign: &Name,
-    ) -> Result<Admission, Refused> {
-        let own = self.load_of(foreign);
-        let limits = &policy.limits;
-        // Over HTTP/1.1, each request occupies a connection.
-        let connections = limits
-            .max_connections
-            .filter(|_| !service.protocol.carries_grpc());
-        let max = limits.max_requests.into_iter().chain(connections).min();
-        let max = max.map_or(u32::MAX, |max| (max / 2).max(1));
-        let waiting_max = limits.max_pending.map(|max| max / 2);
-        let started = time::now();
-        let slot = own
-            .requests
-            .take(max, waiting_max, service.connect_timeout)
-            .await;
-        let slot = slot.ok_or(Refused::Requests)?;
-        let wait_max = service.connect_timeout.saturating_sub(time::since(started));
-        let mut admission = self
-            .enter(policy, waiting_max, wait_max, &own.retries)
-            .await?;
-        admission.team_slot = Some(slot);
-        Ok(admission)
-    }
-
-    fn load_of(&self, foreign: &Name) -> TeamLoad {
-        let mut teams = self.teams.lock();
-        let new = || TeamLoad {
-            requests: Arc::default(),
-            retries: Arc::new(Mutex::new(RetryBudget::of_foreign_team())),
-        };
-        teams.entry(foreign.clone()).or_insert_with(new).clone()
-    }
-
-    async fn enter(
-        self: &Arc<Self>,
-        policy: &Arc<OverloadPolicy>,
-        waiting_max: Option<u32>,
-        wait_max: Duration,
-        retries: &Arc<Mutex<RetryBudget>>,
-    ) -> Result<Admission, Refused> {
-        let slot = match policy.limits.max_requests {
-            None => None,
-            Some(max) => Some(
-                self.requests
-                    .take(max, waiting_max, wait_max)
-                    .await
-                    .ok_or(Refused::Requests)?,
-            ),
-        };
         if let Some(policy) = &policy.breaker {
             let mut breaker = self.breaker.lock();
             let now = time::now();
@@ -154,6 +96,18 @@ impl ServiceLoad {
                 ));
             }
         }
+        let retries = foreign.map_or_else(
+            || Arc::clone(&self.retries),
+            |team| {
+                let new = || Arc::new(Mutex::new(RetryBudget::of_foreign_team()));
+                Arc::clone(
+                    self.retries_of_teams
+                        .lock()
+                        .entry(team.clone())
+                        .or_insert_with(new),
+                )
+            },
+        );
         if policy.limits.retry_budget_percent.is_some() {
             retries.lock().note_request(time::now());
         }
@@ -161,9 +115,7 @@ impl ServiceLoad {
             load: Arc::clone(self),
             policy: Arc::clone(policy),
             owes_outcome: policy.breaker.is_some(),
-            retries: Arc::clone(retries),
-            _slot: slot,
-            team_slot: None,
+            retries,
         })
     }
 
@@ -184,7 +136,7 @@ impl ServiceLoad {
             0 => u32::MAX,
             max => max,
         };
-        self.connections.take(max, None, wait_max).await
+        self.connections.take(max, wait_max).await
     }
 
     /// Returns true if a request is waiting for a connection slot.

@@ -1,4 +1,5 @@
-//! A counting semaphore with a bounded queue. The semaphore's limit may change at any time.
+//! A counting semaphore for connections, whose limit may change at any time. Requests wait in the service's queue,
+//! so over HTTP/1.1 a connection waits here only until an idle one has closed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -19,18 +20,12 @@ pub(super) struct Slots {
 pub(crate) struct Slot(Arc<Slots>);
 
 impl Slots {
-    /// Acquires a slot if fewer than `max` are taken, waiting up to `wait_max`. At most
-    /// `waiting_max` callers may wait.
-    pub(super) async fn take(
-        self: &Arc<Self>,
-        max: u32,
-        waiting_max: Option<u32>,
-        wait_max: Duration,
-    ) -> Option<Slot> {
+    /// Acquires a slot if fewer than `max` are taken, waiting up to `wait_max`.
+    pub(super) async fn take(self: &Arc<Self>, max: u32, wait_max: Duration) -> Option<Slot> {
         if let Some(slot) = self.try_take(max) {
             return Some(slot);
         }
-        let _waiting = Waiting::begin(self, waiting_max)?;
+        let _waiting = Waiting::begin(self);
         let waiting = async {
             loop {
                 let mut freed = std::pin::pin!(self.freed.notified());
@@ -72,14 +67,9 @@ impl Drop for Slot {
 struct Waiting<'a>(&'a Slots);
 
 impl Waiting<'_> {
-    fn begin(slots: &Slots, max: Option<u32>) -> Option<Waiting<'_>> {
-        let max = max.unwrap_or(u32::MAX);
-        let counted = slots
-            .waiting
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |waiting| {
-                (waiting < max).then(|| waiting + 1)
-            });
-        counted.ok().map(|_| Waiting(slots))
+    fn begin(slots: &Slots) -> Waiting<'_> {
+        slots.waiting.fetch_add(1, Ordering::AcqRel);
+        Waiting(slots)
     }
 }
 
@@ -96,26 +86,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn slots_and_waiters_are_limited() {
+    async fn slots_are_limited() {
         let slots = Arc::new(Slots::default());
         let second = Duration::from_secs(1);
-        let first = slots.take(1, Some(0), second).await.unwrap();
+        let first = slots.take(1, second).await.unwrap();
+        assert!(slots.take(1, second).await.is_none(), "nothing comes free");
+        let (served, ()) = tokio::join!(slots.take(1, second), async { drop(first) });
         assert!(
-            slots.take(1, Some(0), second).await.is_none(),
-            "no request may wait"
-        );
-        assert!(
-            slots.take(1, None, second).await.is_none(),
-            "nothing comes free"
-        );
-        let (served, ()) = tokio::join!(slots.take(1, Some(1), second), async { drop(first) });
-        assert!(
-            served.is_some() && slots.take(2, Some(0), second).await.is_some(),
+            served.is_some() && slots.take(2, second).await.is_some(),
             "the limit grew"
         );
         drop(served);
         // Every waiter gets a slot eventually.
-        let turns = (0..50).map(|_| async { slots.take(3, None, second).await.map(drop) });
+        let turns = (0..50).map(|_| async { slots.take(3, second).await.map(drop) });
         assert!(join_all(turns).await.iter().all(Option::is_some));
         assert_eq!(
             (

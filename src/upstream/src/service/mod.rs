@@ -12,14 +12,13 @@ mod tests;
 mod zones;
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use raftgate_base::time;
 use raftgate_model::Name;
-use raftgate_model::spec::BalancingPolicy;
 use raftgate_model::trial::TrialId;
 use raftgate_observe::CounterVec;
 use raftgate_table::{Certificate, Service, ServiceId, Snapshot};
@@ -52,8 +51,8 @@ pub struct Upstreams {
     budget: Rc<IdleBudget>,
     clients: Arc<TlsClients>,
     registry: Arc<EndpointRegistry>,
-    /// Services with limits or a breaker.
-    limited: RefCell<HashMap<Key, Arc<ServiceLoad>>>,
+    /// The services with a capacity, limits or a breaker.
+    limited: RefCell<HashSet<Key>>,
     /// The value of [`HostNames::changes`](super::monitor::host_name::HostNames::changes) when the
     /// names were last applied.
     names_seen: Cell<u64>,
@@ -133,11 +132,13 @@ impl Upstreams {
                     .ok_or(NoEndpoint::None)?;
                 return Ok(runtime.select_by_weight(tried).unwrap_or(first));
             }
-            let next = &runtime.endpoints[runtime.robin.pick().ok_or(NoEndpoint::None)?];
-            match next.is_excluded() {
-                false => Ok(Rc::clone(next)),
-                true => runtime.select(Rc::clone(next)).ok_or(NoEndpoint::Unhealthy),
+            let turn = runtime.robin.pick().ok_or(NoEndpoint::None)?;
+            if !runtime.endpoints[turn].is_excluded() {
+                return Ok(Rc::clone(
+                    &runtime.endpoints[runtime.least_open(turn, None)],
+                ));
             }
+            runtime.select(turn).ok_or(NoEndpoint::Unhealthy)
         })
     }
 
@@ -178,19 +179,9 @@ impl Upstreams {
         work(runtime)
     }
 
-    /// Counts a request against `endpoint`, if the service's policy compares loads.
-    pub fn begin_request(service: &Service, endpoint: &Rc<Endpoint>) -> Option<InFlight> {
-        let policy = service.spec.load_balancing.as_ref()?.policy;
-        matches!(
-            policy,
-            BalancingPolicy::LeastRequest | BalancingPolicy::PeakEwma
-        )
-        .then(|| InFlight::new(endpoint, time::now()))
-    }
-
-    /// Keeps counting a failed request as if it had taken a second.
-    pub fn note_failed_request(&self, request: InFlight) {
-        self.failures.add(request, time::now());
+    /// Keeps counting a request that has failed after `elapsed` for another second.
+    pub fn note_failed_request(&self, request: InFlight, elapsed: Duration) {
+        self.failures.add(request, elapsed, time::now());
     }
 
     /// Returns true if a service has a fallback that is not known to be down.
@@ -314,40 +305,48 @@ impl Upstreams {
             .is_some_and(|runtime| !runtime.has_outage() && runtime.weighted().any(is_other))
     }
 
-    /// Returns the service's load across all workers, if the service has limits or a breaker.
-    pub fn load(&self, service: &Service) -> Option<Arc<ServiceLoad>> {
-        let known = self
-            .services
-            .borrow()
+    /// Returns the service's load across all workers.
+    pub fn load(&self, service: &Service) -> Arc<ServiceLoad> {
+        let services = self.services.borrow();
+        let runtime = services
             .get(&key_of(&service.id))
-            .is_some_and(|runtime| runtime.service.id == service.id);
-        let load = self
-            .limited
-            .borrow()
-            .get(&key_of(&service.id))
-            .filter(|_| known)
-            .cloned();
-        load.or_else(|| self.registry.load(service))
+            .filter(|runtime| runtime.service.id == service.id);
+        runtime.map_or_else(
+            || self.registry.load(&service.id),
+            |runtime| Arc::clone(&runtime.load),
+        )
     }
 
-    /// Applies changes to the addresses of hostnames, and closes idle connections whose slots are
-    /// needed by other requests. Called about every 100 ms.
-    pub fn tick(&self) {
+    /// Like [`Upstreams::load`], but first makes sure that the service's queue has the limits of this version.
+    #[inline]
+    pub fn configured_load(&self, table: &Snapshot, service: &Arc<Service>) -> Arc<ServiceLoad> {
+        match table.client_certificate(service) {
+            Ok(certificate) => {
+                self.with_runtime(service, certificate, |runtime| Arc::clone(&runtime.load))
+            }
+            Err(_) => self.load(service),
+        }
+    }
+
+    /// Applies changes to the addresses of hostnames, lets limits follow the usable endpoints, and closes idle
+    /// connections whose slots are needed by other requests. Called about every 100 ms.
+    pub fn tick(&self, snapshot: &Snapshot) {
         self.follow_names();
         self.failures.expire(time::now());
-        for key in self
-            .limited
-            .borrow()
-            .iter()
-            .filter(|(_, load)| load.wants_connections())
-            .map(|(key, _)| key)
-        {
-            let services = self.services.borrow();
-            services
-                .get(key)
-                .iter()
-                .flat_map(|runtime| &runtime.endpoints)
-                .for_each(|endpoint| endpoint.make_room());
+        let limited = Vec::from_iter(self.limited.borrow().iter().cloned());
+        let mut services = self.services.borrow_mut();
+        for key in limited {
+            let Some(runtime) = services.get_mut(&key) else {
+                continue;
+            };
+            runtime.follow_table(snapshot, self);
+            runtime.configure_queue();
+            if runtime.load.wants_connections() {
+                runtime
+                    .endpoints
+                    .iter()
+                    .for_each(|endpoint| endpoint.make_room());
+            }
         }
     }
 
@@ -388,18 +387,9 @@ impl Upstreams {
     pub fn sweep(&self, snapshot: &Snapshot, now: Instant) {
         let mut services = self.services.borrow_mut();
         services.retain(|key, runtime| {
-            let snapshot = snapshot.table_of(&runtime.service.id);
-            let present = snapshot
-                .service(&runtime.service.id.name)
-                .filter(|it| it.id == runtime.service.id);
             // A change must begin a slow start and close the connections of former endpoints, even if no request
             // follows it.
-            if let Some(service) = present.filter(|it| !Arc::ptr_eq(it, &runtime.service))
-                && let Ok(certificate) = snapshot.client_certificate(service)
-            {
-                runtime.follow(service, certificate, self);
-            }
-            let is_present = present.is_some();
+            let is_present = runtime.follow_table(snapshot, self);
             if !is_present {
                 runtime
                     .endpoints

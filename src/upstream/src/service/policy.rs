@@ -1,4 +1,4 @@
-//! Chooses an endpoint for a service with `loadBalancing`, and finds the endpoint of a session.
+//! Chooses an endpoint by a service's balancing policy, and finds the endpoint of a session.
 //!
 //! A policy chooses only among usable endpoints. If there are none, the fallbacks of the plain round
 //! robin apply.
@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use itertools::Itertools as _;
+use raftgate_base::time;
 use raftgate_model::spec::{self, BalancingPolicy, LoadBalancing};
 
 use super::runtime::{Runtime, gets_requests, is_in};
@@ -16,6 +17,9 @@ use crate::endpoint::Endpoint;
 
 /// The number of random picks in search of a usable endpoint. After that, all are scanned.
 const PICKS_MAX: usize = 8;
+/// The numbers of other endpoints that `LeastOpen` compares, without and with a capacity.
+const COMPARED: usize = 3;
+const COMPARED_AT_CAPACITY: usize = 64;
 /// The maximum number of round-robin turns that starting endpoints can pass on.
 pub(super) const TURNS_MAX: usize = 32;
 
@@ -95,8 +99,12 @@ impl Runtime {
         now: Instant,
     ) -> Option<Rc<Endpoint>> {
         let index = match settings.policy {
-            BalancingPolicy::RoundRobin if tried.is_empty() => self.next_turn(settings, now),
-            BalancingPolicy::RoundRobin | BalancingPolicy::ConsistentHash => None,
+            BalancingPolicy::LeastOpen | BalancingPolicy::RoundRobin if tried.is_empty() => self
+                .next_turn(settings, now)
+                .map(|turn| self.least_open(turn, None)),
+            BalancingPolicy::LeastOpen
+            | BalancingPolicy::RoundRobin
+            | BalancingPolicy::ConsistentHash => None,
             BalancingPolicy::LeastRequest | BalancingPolicy::PeakEwma => {
                 let is_candidate = self.candidates(tried);
                 let mut tiers = self.tiers.iter();
@@ -104,6 +112,58 @@ impl Runtime {
             }
         };
         index.map(|index| Rc::clone(&self.endpoints[index]))
+    }
+
+    /// Returns the endpoint whose `turn` it is, unless the policy is `LeastOpen` and a later one has fewer requests in
+    /// flight. `zone` limits the choice.
+    #[inline]
+    pub(super) fn least_open(&self, turn: usize, zone: Option<&Tier>) -> usize {
+        let is_idle =
+            self.endpoints.len() == 1 || self.endpoints[turn].health().requests_in_flight() == 0;
+        if is_idle || self.service.spec.balancing_policy() != BalancingPolicy::LeastOpen {
+            return turn;
+        }
+        self.less_open_than(turn, zone)
+    }
+
+    fn less_open_than(&self, turn: usize, zone: Option<&Tier>) -> usize {
+        let spec = &self.service.spec;
+        let load = |index: usize| Load {
+            requests: self.endpoints[index].health().requests_in_flight(),
+            weight: self.weights[index].into(),
+            latency: None,
+        };
+        let is_candidate = |index: &usize| {
+            self.weights[*index] > 0
+                && self.priorities[*index] == self.priorities[turn]
+                && !self.endpoints[*index].is_excluded()
+                && zone.is_none_or(|zone| zone.indexes.binary_search(index).is_ok())
+                && spec.load_balancing.as_ref().is_none_or(|settings| {
+                    settings.slow_start.is_none() || self.is_admitted(*index, settings, time::now())
+                })
+        };
+        // At its capacity, an endpoint with one request too few has an idle worker.
+        let compared = if spec.capacity().is_some() {
+            COMPARED_AT_CAPACITY
+        } else {
+            COMPARED
+        };
+        let later = (turn + 1..self.endpoints.len()).chain(0..turn);
+        let mut best = (turn, load(turn));
+        for index in later
+            .take(COMPARED_AT_CAPACITY)
+            .filter(is_candidate)
+            .take(compared)
+        {
+            let other = load(index);
+            if best.1.yields_to(other) {
+                best = (index, other);
+            }
+            if best.1.requests == 0 {
+                break;
+            }
+        }
+        best.0
     }
 
     /// Draws a usable endpoint of a large service by weight, which usually spares a scan of all.

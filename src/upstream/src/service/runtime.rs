@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use itertools::{Itertools as _, izip};
 use raftgate_model::spec;
-use raftgate_table::{Certificate, Service};
+use raftgate_table::{Certificate, Service, Snapshot};
 
 use super::outage::Outage;
 use super::policy::Tier;
@@ -18,6 +18,7 @@ use crate::balance::{Points, RoundRobin, choose};
 use crate::endpoint::{Connects, Endpoint};
 use crate::monitor::health::Exclusion;
 use crate::monitor::host_name::HostName;
+use crate::overload::ServiceLoad;
 
 /// The maximum number of round-robin turns to skip in search of a usable endpoint. After that, all
 /// endpoints are scanned.
@@ -42,6 +43,7 @@ pub(super) struct Runtime {
     pub(super) starts: Starts,
     pub(super) zones: Option<Box<Zones>>,
     pub(super) outage: Outage,
+    pub(super) load: Arc<ServiceLoad>,
 }
 
 impl Runtime {
@@ -61,6 +63,7 @@ impl Runtime {
                 endpoint.priority |= spec::Endpoint::UNREADY;
             }
         }
+        let load = all.registry.load(&service.id);
         let endpoints = endpoints_for(&resolved, service, certificate, known, all);
         let healths = endpoints.iter().map(|endpoint| endpoint.health());
         all.registry.note_in_use(&service.id, healths);
@@ -96,11 +99,45 @@ impl Runtime {
             starts: Starts::default(),
             zones: None,
             outage: Outage::default(),
+            load,
         };
         if service.spec.load_balancing.is_some() || runtime.is_large() {
             runtime.tiers = runtime.group_by_priority();
         }
+        if service.spec.capacity().is_some() {
+            let counts = runtime
+                .endpoints
+                .iter()
+                .map(|endpoint| (endpoint.hash(), Arc::clone(&endpoint.health().in_flight)));
+            runtime.load.pool().set_endpoints(counts.collect());
+        }
+        runtime.configure_queue();
         runtime
+    }
+
+    /// Applies the limits of the service to its queue. Only the usable endpoints of the best priority get requests.
+    pub(super) fn configure_queue(&self) {
+        self.load.configure(&self.service.spec, || {
+            let is_panic = self.is_panic();
+            let usable = self
+                .eligible()
+                .filter(|(.., endpoint)| gets_requests(endpoint, is_panic));
+            usable.min_set_by_key(|(_, priority, _)| *priority).len() as u32
+        });
+    }
+
+    /// Switches to the version of the service in `snapshot`. Returns false if there is none.
+    pub(super) fn follow_table(&mut self, snapshot: &Snapshot, all: &Upstreams) -> bool {
+        let table = snapshot.table_of(&self.service.id);
+        let present = table
+            .service(&self.service.id.name)
+            .filter(|service| service.id == self.service.id);
+        if let Some(service) = present.filter(|service| !Arc::ptr_eq(service, &self.service))
+            && let Ok(certificate) = table.client_certificate(service)
+        {
+            self.follow(service, certificate, all);
+        }
+        present.is_some()
     }
 
     /// Switches to another version of the service or its certificate. Endpoints with the same
@@ -235,17 +272,17 @@ impl Runtime {
         }
     }
 
-    /// Selects a replacement for `next`, an excluded endpoint that the round robin picked.
+    /// Selects a replacement for the excluded endpoint whose `turn` it is.
     #[cold]
-    pub(super) fn select(&mut self, mut next: Rc<Endpoint>) -> Option<Rc<Endpoint>> {
+    pub(super) fn select(&mut self, mut turn: usize) -> Option<Rc<Endpoint>> {
         let is_panic = self.is_panic();
         // Skipping turns preserves the shares of the other endpoints.
         for _ in 0..TURNS_SKIPPED_MAX {
-            self.probe(&next);
-            if gets_requests(&next, is_panic) {
-                return Some(next);
+            self.probe(&self.endpoints[turn]);
+            if gets_requests(&self.endpoints[turn], is_panic) {
+                return Some(Rc::clone(&self.endpoints[self.least_open(turn, None)]));
             }
-            next = Rc::clone(&self.endpoints[self.robin.pick()?]);
+            turn = self.robin.pick()?;
         }
         // Backup endpoints get no round-robin turns, so they are probed here.
         let lowest = self.ranked().map(|(_, priority, _)| priority).min();
@@ -335,22 +372,16 @@ fn endpoints_for(
         .tls
         .as_ref()
         .map(|tls| all.clients.client(service, tls, certificate));
-    let load = all.registry.load(service);
-    match &load {
-        Some(load) => drop(
-            all.limited
-                .borrow_mut()
-                .insert(key_of(&service.id), Arc::clone(load)),
-        ),
-        None => drop(all.limited.borrow_mut().remove(&key_of(&service.id))),
+    let policy = service.spec.overload.as_ref();
+    if policy.is_some() {
+        all.limited.borrow_mut().insert(key_of(&service.id));
+    } else {
+        all.limited.borrow_mut().remove(&key_of(&service.id));
     }
-    let connections = load.as_ref().filter(|_| {
-        service
-            .spec
-            .overload
-            .as_ref()
-            .is_some_and(|policy| policy.limits.max_connections.is_some())
-    });
+    let load = all.registry.load(&service.id);
+    let connections_max = policy.and_then(|policy| policy.limits.max_connections);
+    load.limit_connections(connections_max);
+    let connections = connections_max.and(Some(&load));
     let is_compatible = |endpoint: &&Rc<Endpoint>| {
         endpoint.protocol() == protocol
             && endpoint.is_secured_by(client.as_ref())

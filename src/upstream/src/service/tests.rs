@@ -127,7 +127,7 @@ fn open_requests_still_count_after_the_service_has_grown() {
     let all = upstreams();
     let settings = json!({"policy": "LeastRequest"});
     let [one, two] = [1, 2].map(|count| service(&settings, &vec![json!({}); count]));
-    let open = Upstreams::begin_request(&one, &endpoint(&all, &one, 0));
+    let open = crate::InFlight::new(&endpoint(&all, &one, 0));
     assert_share(&all, &two, 0, 100);
     drop(open);
     assert_share(&all, &two, 0, 50);
@@ -154,7 +154,7 @@ fn peak_ewma_avoids_a_slow_endpoint() {
         endpoint(&all, &service, index).note_latency(Duration::from_millis(millis), time::now());
     }
     assert_share(&all, &service, 0, 0);
-    let busy = [(); 3].map(|()| Upstreams::begin_request(&service, &endpoint(&all, &service, 0)));
+    let busy = [(); 3].map(|()| crate::InFlight::new(&endpoint(&all, &service, 0)));
     assert_share(&all, &service, 0, 100);
     drop(busy);
 }
@@ -182,7 +182,7 @@ fn shares_under_load(all: &Upstreams, service: &Arc<Service>, concurrency: usize
             Duration::from_micros(fastrand::u64(9_000..11_000)),
             time::now(),
         );
-        open.push_back(Upstreams::begin_request(service, &chosen));
+        open.push_back(crate::InFlight::new(&chosen));
     }
     counts
         .iter()

@@ -125,7 +125,10 @@ impl Runtime {
             choose(zones.shares.iter().copied(), self.points.next_point()).and_then(|group| {
                 let (_, tier, robin) = &mut zones.groups[group];
                 let is_usable = self.candidates(tried);
-                let turns = if settings.policy == BalancingPolicy::RoundRobin {
+                let turns = if matches!(
+                    settings.policy,
+                    BalancingPolicy::LeastOpen | BalancingPolicy::RoundRobin
+                ) {
                     TURNS_MAX
                 } else {
                     0
@@ -135,7 +138,8 @@ impl Runtime {
                     .map(|place| tier.indexes[place]);
                 let next =
                     picks.find(|&index| is_usable(index) && self.is_admitted(index, settings, now));
-                next.or_else(|| self.better_of_two(tier, settings, is_usable, now))
+                next.map(|turn| self.least_open(turn, Some(tier)))
+                    .or_else(|| self.better_of_two(tier, settings, is_usable, now))
             });
         self.zones = Some(zones);
         Some(Rc::clone(&self.endpoints[index?]))

@@ -12,6 +12,7 @@ mod filters;
 pub(crate) mod keys;
 mod local_problems;
 pub(crate) mod losses;
+pub(crate) mod overload;
 pub(crate) mod ports;
 pub(crate) mod recent;
 pub(crate) mod report;

@@ -7,8 +7,9 @@ use raftgate_api::{Alert, Process, Stretch};
 use raftgate_checks::witness;
 use raftgate_checks::{Cause, Fact, Finding, codes, listeners_without_certificate, reason_of};
 use raftgate_controllers::members::Reports;
-use raftgate_model::{Kind, NodeId, Revision, Timestamp};
+use raftgate_model::{Kind, Name, NodeId, Revision, Timestamp};
 use raftgate_observe::{ErrorOrigins, Machine, RecentTraffic};
+use raftgate_overload::Pressure;
 use raftgate_raft::Node;
 use raftgate_table::{Service, Snapshot};
 use raftgate_upstream::Exclusion;
@@ -51,6 +52,10 @@ pub(crate) struct NodeReport {
     #[serde(flatten)]
     pub(crate) program: Program,
     pub(super) zone: Option<String>,
+    /// The services whose requests were recently given up or shed.
+    pub(super) pressures: Vec<(Name, Pressure)>,
+    /// The endpoints that fail almost all of their requests, with their services.
+    pub(super) failing: Vec<(Name, String)>,
     pub(crate) last_backup: Option<Timestamp>,
 }
 
@@ -121,6 +126,8 @@ impl NodeReport {
                 .collect(),
             last_backup: shared.backups.last_scheduled(),
             zone: shared.admin.settings.get().local.zone.clone(),
+            pressures: super::overload::pressures(shared),
+            failing: shared.admin.endpoints.failing(&shared.admin.live.load()),
             origins: shared.admin.records.error_origins(Instant::now()),
             lost_guards: guards::losses(shared),
             suspects: shared.judge.suspects(),

@@ -154,7 +154,7 @@ fn cause<'a>(request: &KeptRequest<'a>) -> (&'a str, String) {
             let part = match side {
                 Side::Client => "the client's upload",
                 Side::Policy => &format!("the policies ({})", request.policies.join(", ")),
-                Side::Gateway if 2.0 * for_endpoint > waited => "waiting for an endpoint",
+                Side::Gateway if 2.0 * for_endpoint > waited => "waiting in the service's queue",
                 Side::Gateway => "waiting in the gateway",
                 Side::Endpoint => "the backend",
             };

@@ -9,7 +9,7 @@ use raftgate_controllers::members::Reports;
 use raftgate_model::schema::walk::references_in;
 use raftgate_model::trial::{Ended, Running, TrialId};
 use raftgate_model::{Kind, Name, NodeId, ResourceKey, Revision, State, Stored as _, Timestamp};
-use raftgate_observe::{Counts, FAILING_SHARE, Range};
+use raftgate_observe::{Counts, ErrorOrigins, FAILING_SHARE, Range};
 use raftgate_table::Snapshot;
 
 use super::report::{Exclusions, NodeReport, endpoint_count};
@@ -20,6 +20,8 @@ use crate::protocol::render::{now, time};
 
 /// The number of 5xx responses below which a route does not count as failing.
 const ERRORS_MIN: u64 = 5;
+/// The number of a service's failing endpoints that its alert shows.
+const ADDRESSES_MAX: usize = 5;
 /// The number of a registry's problems that its alert shows.
 const REGISTRY_PROBLEMS_MAX: usize = 5;
 
@@ -49,7 +51,7 @@ pub(super) fn of_routes(
         for recent in &report.traffic.pairs {
             let key = (recent.pair.kind.as_str(), recent.pair.route.as_str());
             let total = routes.entry(key).or_default();
-            total.counts += recent.counts;
+            total.counts += &recent.counts;
             total.succeeded_at = total.succeeded_at.max(recent.succeeded_at);
             if recent.counts.errors() > 0 {
                 // A member keeps a limited number of error groups, so it may not know the revision.
@@ -68,8 +70,21 @@ pub(super) fn of_routes(
             }
         }
     }
-    let failing = routes.into_iter().filter(|(_, total)| {
-        total.counts.errors() >= ERRORS_MIN && total.counts.error_share() > FAILING_SHARE
+    let mut origins: BTreeMap<&str, ErrorOrigins> = BTreeMap::new();
+    for (route, _, own) in reports
+        .received
+        .iter()
+        .flat_map(|(_, report)| &report.origins)
+    {
+        *origins.entry(route).or_default() += *own;
+    }
+    let failing = routes.into_iter().filter(|((_, name), total)| {
+        // A service that sheds load does what it was configured to do, and has its own notice.
+        let unintended = origins.get(name).map_or(1.0, |all| {
+            1.0 - all.shed as f64 / (all.gateway[1] + all.backend[1]).max(1) as f64
+        });
+        total.counts.errors() as f64 * unintended >= ERRORS_MIN as f64
+            && total.counts.error_share() * unintended > FAILING_SHARE
     });
     let worst_first = failing.sorted_by_key(|(_, total)| std::cmp::Reverse(total.counts.errors()));
     let alerts = worst_first.filter_map(|((kind, name), total)| {
@@ -78,6 +93,28 @@ pub(super) fn of_routes(
         exists.then(|| failing_route(&key, total, harms, reports.received.len(), state, client))
     });
     alerts.collect()
+}
+
+/// Returns the failing endpoints of the services to which no `known` finding points.
+pub(super) fn of_avoided(reports: &Reports<NodeReport>, known: &[Finding]) -> Vec<Finding> {
+    let all = BTreeSet::from_iter(
+        reports
+            .received
+            .iter()
+            .flat_map(|(_, report)| &report.failing),
+    );
+    let by_service = all.into_iter().chunk_by(|(service, _)| service);
+    let findings = by_service.into_iter().filter_map(|(service, endpoints)| {
+        let cause = Cause::Service(service.to_string());
+        let addresses = endpoints
+            .map(|(_, address)| address)
+            .take(ADDRESSES_MAX)
+            .join(", ");
+        let is_new = known.iter().all(|finding| !finding.causes.contains(&cause));
+        is_new
+            .then(|| codes::endpoint_failing((Kind::Service, service), addresses).caused_by(cause))
+    });
+    findings.collect()
 }
 
 fn failing_route(

@@ -231,7 +231,8 @@ fn problems(
     let mut problems = cluster_problems::of_members(shared, cluster, state);
     problems.extend(resource_problems::of_routes(reports, harms, state, client));
     problems.extend(resource_problems::of_services(shared, reports, &table));
-
+    problems.extend(super::overload::problems(reports, &table));
+    problems.extend(resource_problems::of_avoided(reports, &problems));
     problems.extend(judge::report::notices(harms, state, client));
     let lost = reports
         .received

@@ -48,7 +48,7 @@ pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
     let mut by_route: HashMap<&str, ErrorOrigins> = HashMap::new();
     let mut by_service = by_route.clone();
     for (_, report) in &reports.received {
-        recent += recent_counts(report, &filter);
+        recent += &recent_counts(report, &filter);
         all_origins += origins(report, &filter);
         for (route, service, origins) in report
             .origins
@@ -158,12 +158,12 @@ fn other_nodes(shared: &Shared, call: &Call) -> Result<Vec<NodeId>, Problem> {
 /// Returns a node's recent requests that match `filter`.
 pub(super) fn recent_counts(report: &NodeReport, filter: &RouteFilter) -> Counts {
     if filter.is_all() {
-        return report.traffic.all;
+        return report.traffic.all.clone();
     }
     let mut sum = Counts::default();
     for recent in &report.traffic.pairs {
         if filter.matches(&recent.pair.route, &recent.pair.service) {
-            sum += recent.counts;
+            sum += &recent.counts;
         }
     }
     sum
@@ -189,8 +189,8 @@ pub(super) fn figures_with(counts: &Counts, origins: ErrorOrigins) -> api::Figur
         errors_of_gateway: errors.filter(|_| counts.errors() > 0),
         rate: counts.rate(),
         error_share: counts.error_share(),
-        p50: counts.quantile(0.5),
-        p99: counts.quantile(0.99),
+        p50: counts.durations.quantile(0.5),
+        p99: counts.durations.quantile(0.99),
     }
 }
 
@@ -213,7 +213,7 @@ impl<'a> Ranking<'a> {
                 .matches(&recent.pair.route, &recent.pair.service)
                 && let Some(key) = key(&recent.pair)
             {
-                *sums.entry(key).or_default() += recent.counts;
+                *sums.entry(key).or_default() += &recent.counts;
             }
         }
         let rank = |counts: &Counts| (self.by_errors.then(|| counts.errors()), counts.requests());
@@ -231,7 +231,7 @@ fn sum_series(nodes: Vec<(NodeId, NodeSeries)>) -> Vec<Series> {
         sums.resize_with(all_series.len().max(sums.len()), Series::new);
         for (sum, series) in sums.iter_mut().zip(all_series) {
             for (at, counts) in series {
-                *sum.entry(at).or_default() += counts;
+                *sum.entry(at).or_default() += &counts;
             }
         }
     }

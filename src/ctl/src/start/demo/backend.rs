@@ -15,7 +15,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::json;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -23,12 +23,16 @@ use tokio::time::sleep;
 const CONNECTIONS_MAX: usize = 256;
 
 /// The delays and failures of a backend.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Behaviour {
-    /// The average delay. Single delays follow an exponential distribution.
+    /// The average delay. Without `workers`, single delays follow an exponential distribution.
     pub(super) delay: Duration,
     /// The share of requests that get a 500 response.
     pub(super) failure_share: f64,
+    /// The workers, if they are limited. They finish a request even if its client has left.
+    pub(super) workers: Option<Arc<Semaphore>>,
+    /// The signal for each request.
+    pub(super) called: Arc<Notify>,
 }
 
 /// The running backend, which stops when this value is dropped.
@@ -66,13 +70,15 @@ async fn accept(listener: TcpListener, behaviour: Behaviour) {
         let Ok((stream, _)) = listener.accept().await else {
             continue;
         };
+        let behaviour = behaviour.clone();
         connections.spawn(async move {
             let mut server = http1::Builder::new();
             server
                 .timer(TokioTimer::new())
+                .half_close(behaviour.workers.is_some())
                 .header_read_timeout(Duration::from_secs(60));
             // Client disconnects and protocol errors are irrelevant to the demo.
-            let service = service_fn(|request| echo(request, behaviour));
+            let service = service_fn(|request| echo(request, behaviour.clone()));
             let _ = server.serve_connection(TokioIo::new(stream), service).await;
             drop(permit);
         });
@@ -83,7 +89,15 @@ async fn echo(
     request: Request<Incoming>,
     behaviour: Behaviour,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    if !behaviour.delay.is_zero() {
+    behaviour.called.notify_waiters();
+    if let Some(workers) = behaviour.workers {
+        let work = async move {
+            let _worker = workers.acquire().await;
+            sleep(behaviour.delay).await;
+        };
+        // The task fails only if the demo is stopping.
+        let _ = tokio::spawn(work).await;
+    } else if !behaviour.delay.is_zero() {
         sleep(behaviour.delay.mul_f64((1.0 - fastrand::f64()).ln().abs())).await;
     }
     let host = request

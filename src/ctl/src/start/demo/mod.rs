@@ -5,7 +5,7 @@
 //! one is killed. First, [`proof`] shows that a change sent to any node is served by all three. The
 //! demo then runs until the user presses Ctrl-C. It restarts a killed node after five seconds, so
 //! that the user can watch the node catch up. With `--traffic`, a [`shop`] provides data for the
-//! console.
+//! console. The user can also start a [`surge`].
 
 mod backend;
 mod directory;
@@ -15,16 +15,19 @@ mod ports;
 mod proof;
 mod screen;
 mod shop;
+mod surge;
 
 use std::time::Duration;
 
 use anyhow::Context;
+use futures_util::future::OptionFuture;
 use tokio::time::{Instant, sleep};
 
 use self::backend::Backend;
 use self::nodes::Nodes;
 use self::screen::Screen;
 use self::shop::Shop;
+use self::surge::Surge;
 use crate::arguments::DemoArguments;
 use crate::output::print::{BAD, DIM, GOOD, STRONG, WARN, styled};
 use crate::signals::Signals;
@@ -89,13 +92,16 @@ async fn show(
     if shop.is_some() {
         print_shop_hints(screen, nodes);
     }
+    let surge = Surge::prepare(nodes)
+        .await
+        .context("cannot prepare the surge")?;
+    print_surge_hints(screen, nodes, &surge);
     print_console(screen, nodes, arguments.traffic);
-    match &shop {
-        None => watch(screen, nodes).await?,
-        Some(shop) => tokio::select! {
-            watched = watch(screen, nodes) => watched?,
-            never = shop.play(screen) => match never {},
-        },
+    let changes = OptionFuture::from(shop.as_ref().map(|shop| shop.play(screen)));
+    tokio::select! {
+        watched = watch(screen, nodes) => watched?,
+        Some(never) = changes => match never {},
+        never = surge.play(screen) => match never {},
     }
     Ok(passed)
 }
@@ -222,6 +228,28 @@ fn print_shop_hints(screen: &Screen, nodes: &Nodes) {
             "  {}\n    {program} apply -f {} --trial=30s --server {admin}",
             styled(DIM, format!("# {description}")),
             nodes.dir().join(file).display(),
+        ));
+    }
+}
+
+fn print_surge_hints(screen: &Screen, nodes: &Nodes, surge: &Surge) {
+    screen.say(format!("\n{}", styled(STRONG, "An overload:")));
+    let apply = format!(
+        "{} apply -f {} --wait --server {}",
+        program(),
+        surge.file.display(),
+        nodes.node(0).admin
+    );
+    for (description, command) in [
+        (
+            "send a backend three times its capacity; the result appears here",
+            format!("curl http://{}/surge", surge.button.address),
+        ),
+        ("state its capacity, and then start the surge again", apply),
+    ] {
+        screen.say(format!(
+            "  {}\n    {command}",
+            styled(DIM, format!("# {description}"))
         ));
     }
 }

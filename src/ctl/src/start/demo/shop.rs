@@ -89,6 +89,7 @@ impl Shop {
             let backend = Backend::start_with(Behaviour {
                 delay: Duration::from_millis(millis),
                 failure_share,
+                ..Behaviour::default()
             });
             let backend = backend.await?;
             values.push((name, backend.address.to_string()));

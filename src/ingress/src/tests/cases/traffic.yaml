@@ -31,12 +31,14 @@
 - http://c.test/ => a /
 ---
 # Protocols and balancing. Ingresses with different settings get different services.
-- Ingress plain: {paths: [Prefix /plain a], backend-protocol: http, load-balance: round_robin}
+- Ingress plain: {paths: [Prefix /plain a], backend-protocol: http}
 - resource Service k8s_shop_a_ingress_80 == {discovery:{service:shop/a:80,source:k8s}}
 - Ingress app: {paths: [Prefix / a], backend-protocol: HTTPS}
 - has => protocol:https,tls:{insecureSkipVerify:true}
 - / => a+tls /
 - /plain => a /plain
+- Ingress app: {paths: [Prefix / a], load-balance: round_robin}
+- has => loadBalancing:{policy:RoundRobin}
 - Ingress app: {paths: [Prefix / a], backend-protocol: GRPC, load-balance: ewma}
 - has => protocol:h2c}
 - has => loadBalancing:{policy:PeakEwma}

@@ -20,7 +20,7 @@ pub(super) fn spec() -> Type {
         Field::new(
             "groups",
             Type::text(TEXT_BYTES_MAX).list(ENTRIES_MAX),
-            "The groups that `access` rules and rate limits can name.",
+            "The groups that policies can name, such as in `access`, `rateLimit` and `priority`.",
         ),
         Field::new(
             "apiKeys",

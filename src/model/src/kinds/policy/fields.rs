@@ -14,7 +14,7 @@ use crate::kinds::service::fields::tls;
 use crate::schema::{Field, Protection, Reach, Type};
 
 /// The maximum number of entries in a list, except in lists of networks.
-const ENTRIES_MAX: usize = 64;
+pub(super) const ENTRIES_MAX: usize = 64;
 const TEXT: Type = Type::Text(1..=256);
 const LONG_TEXT: Type = Type::Text(1..=1024);
 const REQUESTS: Type = Type::Integer(1..=1_000_000_000);
@@ -55,6 +55,8 @@ pub(super) fn spec() -> Type {
             "A limit on requests that all nodes share.",
         )
         .harmless(),
+        super::fairness::concurrency_field(),
+        super::fairness::priority_field(),
         super::quota::field(),
         Field::new(
             "authentication",
@@ -146,6 +148,13 @@ fn respond() -> Type {
     ])
 }
 
+/// Returns the field `by` of a limit.
+pub(super) fn limit_keys(doc: &'static str) -> Field {
+    Field::new("by", TEXT.list(8), doc)
+        .harmless()
+        .or(["address"])
+}
+
 fn rate_limit() -> Type {
     let requests = Field::required(
         "requests",
@@ -169,15 +178,11 @@ fn rate_limit() -> Type {
         )
         .harmless(),
         burst.clone(),
-        Field::new(
-            "by",
-            TEXT.list(8),
+        limit_keys(
             "The attributes to count by: `address`, `consumer`, `host`, `route`, `header:NAME`, \
              `capture:NAME` or `claim:NAME`. Each combination of values has its own bucket. With \
              `[]`, all requests share one bucket.",
-        )
-        .harmless()
-        .or(["address"]),
+        ),
         Field::new(
             "groups",
             Type::object([requests, burst]).map(ENTRIES_MAX),

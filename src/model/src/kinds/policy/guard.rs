@@ -11,7 +11,7 @@ pub enum Guard {
     Addresses,
     /// The section `respond`.
     Respond,
-    /// The sections `rateLimit` and `quota`.
+    /// The sections `rateLimit`, `concurrency` and `quota`.
     RateLimit,
     /// The section `authentication`.
     Authentication,
@@ -44,8 +44,10 @@ impl PolicySpec {
         match guard {
             Guard::Addresses => self.addresses.as_ref().and(forbidden),
             Guard::Respond => Some(self.respond.as_ref()?.status_code),
-            Guard::RateLimit => (self.rate_limit.is_some() || self.enforced_quota().is_some())
-                .then_some(StatusCode::TOO_MANY_REQUESTS),
+            Guard::RateLimit => (self.rate_limit.is_some()
+                || self.concurrency.is_some()
+                || self.enforced_quota().is_some())
+            .then_some(StatusCode::TOO_MANY_REQUESTS),
             Guard::Authentication => {
                 let methods = self.authentication.as_ref()?;
                 let has_challenge = methods.api_key.is_some()
@@ -106,6 +108,7 @@ impl PolicySpec {
             Guard::Respond => self.respond == other.respond,
             Guard::RateLimit => {
                 self.rate_limit == other.rate_limit
+                    && self.concurrency == other.concurrency
                     && self.enforced_quota() == other.enforced_quota()
             }
             Guard::Authentication => {
@@ -134,6 +137,7 @@ pub fn may_be_guard(name: &str) -> bool {
         "errorPages",
         "cache",
         "telemetry",
+        "priority",
     ];
     super::is_section(name) && !harmless.contains(&name)
 }

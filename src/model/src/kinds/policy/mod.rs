@@ -7,6 +7,7 @@ pub(crate) mod cache;
 pub(crate) mod cache_key;
 pub(crate) mod compression;
 pub(crate) mod error_pages;
+pub(crate) mod fairness;
 pub(super) mod fields;
 pub(crate) mod guard;
 pub(crate) mod jwk;

@@ -9,8 +9,8 @@ use http::{HeaderName, HeaderValue, Method, StatusCode};
 
 use crate::Name;
 use crate::spec::{
-    AllowedHosts, AuthStyle, CacheSettings, HeaderEdits, Login, Place, QuotaSettings, Script,
-    Telemetry, TokenMethods,
+    AllowedHosts, AuthStyle, CacheSettings, Concurrency, HeaderEdits, Login, Place, Priorities,
+    QuotaSettings, Script, Telemetry, TokenMethods,
 };
 use crate::spec::{
     ClaimPath, Compression, Cors, ErrorPage, Filter, JwtMethod, Networks, RouteSpec,
@@ -33,6 +33,10 @@ pub struct PolicySpec {
     pub respond: Option<Arc<FixedResponse>>,
     /// The limit on the request rate.
     pub rate_limit: Option<Box<RateLimit>>,
+    /// The limit on open requests.
+    pub concurrency: Option<Box<Concurrency>>,
+    /// The ranks of requests in a service's queue.
+    pub priority: Option<Box<Priorities>>,
     /// The methods that identify the caller.
     pub authentication: Option<Box<Authentication>>,
     /// An external service that authorizes each request.
@@ -169,14 +173,17 @@ pub enum LimitKey {
     Claim(ClaimPath),
 }
 
+impl LimitKey {
+    /// Returns true if the value depends on the authenticated caller.
+    pub fn needs_caller(&self) -> bool {
+        matches!(self, LimitKey::Consumer | LimitKey::Claim(_))
+    }
+}
+
 impl RateLimit {
     /// Returns true if the limit depends on the authenticated caller.
     pub fn needs_caller(&self) -> bool {
-        !self.groups.is_empty()
-            || self
-                .by
-                .iter()
-                .any(|key| matches!(key, LimitKey::Consumer | LimitKey::Claim(_)))
+        !self.groups.is_empty() || self.by.iter().any(LimitKey::needs_caller)
     }
 }
 
@@ -310,6 +317,23 @@ impl RouteSpec {
 }
 
 impl PolicySpec {
+    /// Returns the keys by which the sections `rateLimit` and `concurrency` count.
+    pub fn limit_keys(&self) -> impl Iterator<Item = &LimitKey> {
+        let of_rate = self.rate_limit.iter().flat_map(|limit| &limit.by);
+        of_rate.chain(self.concurrency.iter().flat_map(|limit| &limit.by))
+    }
+
+    /// Returns the groups that have their own limit or priority.
+    pub fn groups_with_settings(&self) -> impl Iterator<Item = &str> {
+        let of_rate = self.rate_limit.iter().flat_map(|limit| &limit.groups);
+        let of_concurrency = self.concurrency.iter().flat_map(|limit| &limit.groups);
+        let of_priority = self.priority.iter().flat_map(|section| &section.groups);
+        of_rate
+            .map(|(name, _)| &**name)
+            .chain(of_concurrency.map(|(name, _)| &**name))
+            .chain(of_priority.map(|(name, _)| &**name))
+    }
+
     /// Returns true if the policy has a header modifier, a script or a cache.
     pub fn shapes_messages(&self) -> bool {
         !self.filters.is_empty() || self.script.is_some() || self.cache.is_some()

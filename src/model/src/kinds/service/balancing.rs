@@ -10,7 +10,8 @@ use crate::spec::Variable;
 /// The number of endpoints above which hashing takes more than a few microseconds.
 const HASHED_ENDPOINTS_MAX: usize = 1_000;
 
-const POLICIES: [(&str, BalancingPolicy); 4] = [
+const POLICIES: [(&str, BalancingPolicy); 5] = [
+    ("LeastOpen", BalancingPolicy::LeastOpen),
     ("RoundRobin", BalancingPolicy::RoundRobin),
     ("LeastRequest", BalancingPolicy::LeastRequest),
     ("PeakEwma", BalancingPolicy::PeakEwma),
@@ -31,8 +32,10 @@ pub struct LoadBalancing {
 /// An algorithm that chooses an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum BalancingPolicy {
-    /// The endpoints take turns.
+    /// The endpoints take turns, but pass a turn on to an endpoint with fewer requests in flight.
     #[default]
+    LeastOpen,
+    /// The endpoints take turns.
     RoundRobin,
     /// The better of two random endpoints, by their requests in flight.
     LeastRequest,
@@ -53,7 +56,12 @@ pub(super) fn declaration() -> Type {
             "The algorithm, which respects the weights.",
         )
         .harmless()
-        .or("RoundRobin"),
+        .with_new_values(|policy| {
+            policy
+                .as_str()
+                .is_some_and(|name| name.eq_ignore_ascii_case("LeastOpen"))
+        })
+        .or("LeastOpen"),
         Field::new(
             "hashOn",
             Type::text(256),

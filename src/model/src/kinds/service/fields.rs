@@ -12,6 +12,7 @@ use crate::Kind;
 use crate::intent::{self, Intent};
 use crate::kinds::route::fields::{WEIGHT, header};
 use crate::kinds::{discovery, policy};
+use crate::limits::LEVEL_OF_0_8;
 use crate::schema::duration::format_duration;
 use crate::schema::{Field, Reach, Type};
 
@@ -84,6 +85,14 @@ pub(crate) fn spec() -> Type {
             "The checks that take endpoints out of use.",
         )
         .harmless(),
+        Field::new(
+            "capacity",
+            capacity(),
+            "The number of requests that the backend serves at a time. All nodes share it, and further \
+             requests wait in a fair queue. `{}` learns the number.",
+        )
+        .harmless()
+        .since(LEVEL_OF_0_8),
         Field::new(
             "limits",
             limits(),
@@ -343,6 +352,33 @@ fn passive_check() -> Type {
              `passive` is present without this field, 502 to 504 count.",
         )
         .harmless(),
+    ])
+}
+
+fn capacity() -> Type {
+    let workers = |name, doc| Field::new(name, Type::Integer(1..=LIMIT_MAX), doc).harmless();
+    Type::object([
+        workers("perEndpoint", "The number of workers or threads of each endpoint."),
+        workers(
+            "total",
+            "The number of requests that all endpoints together serve at a time, for example because they \
+             share a database.",
+        ),
+        Field::new(
+            "maxWait",
+            Type::duration("10ms", "5m"),
+            "The time after which a request leaves the queue with 503.",
+        )
+        .harmless()
+        .or("10s"),
+        Field::new(
+            "countStreams",
+            Type::Bool,
+            "Whether a WebSocket, an event stream or a gRPC stream occupies a worker until it ends, and not \
+             only until its response headers.",
+        )
+        .harmless()
+        .or(false),
     ])
 }
 

@@ -35,7 +35,8 @@ const OF_SERVERS: [&str; 11] = [
 ];
 
 /// The fields that apply only to requests for endpoints.
-const OF_REQUESTS: [&str; 5] = [
+const OF_REQUESTS: [&str; 6] = [
+    "capacity",
     "buffering",
     "fallback",
     "retryBuffer",

@@ -1,14 +1,38 @@
-//! The `limits` and `breaker` fields of a service.
+//! The `capacity`, `limits` and `breaker` fields of a service.
 
 use std::time::Duration;
 
 /// Settings that protect a service from overload.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OverloadPolicy {
+    /// The backend's capacity, which all nodes share.
+    pub capacity: Option<Capacity>,
     /// The limits, which apply to each node separately.
     pub limits: Limits,
     /// The circuit breaker, which blocks requests while the failure rate is too high.
     pub breaker: Option<BreakerPolicy>,
+}
+
+/// The number of requests that a backend serves at a time, and the wait of further requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Capacity {
+    /// The backend's workers.
+    pub workers: Workers,
+    /// The longest time in the queue.
+    pub max_wait: Duration,
+    /// Whether a WebSocket or a stream keeps its place until it ends.
+    pub counts_streams: bool,
+}
+
+/// The number of a backend's workers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Workers {
+    /// Each usable endpoint has this many.
+    PerEndpoint(u32),
+    /// All endpoints together have this many.
+    Total(u32),
+    /// The gateway learns the number from the backend's responses.
+    Learned,
 }
 
 /// Per-node limits for a service. `None` means no limit.

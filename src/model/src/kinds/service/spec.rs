@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use crate::Name;
 use crate::spec::{
-    BackendCredentials, Buffering, Failover, Fallback, Files, HealthCheck, LoadBalancing,
-    OverloadPolicy, ProxyVersion, ServiceDiscovery, ServiceTls, Variable,
+    BackendCredentials, BalancingPolicy, Buffering, Capacity, Failover, Fallback, Files,
+    HealthCheck, LoadBalancing, OverloadPolicy, ProxyVersion, ServiceDiscovery, ServiceTls,
+    Variable,
 };
 
 /// A parsed service, ready to be served.
@@ -26,11 +27,11 @@ pub struct ServiceSpec {
     pub health_check: Option<Arc<HealthCheck>>,
     /// The settings that select additional endpoints from a registry.
     pub discovery: Option<Arc<ServiceDiscovery>>,
-    /// The limits and circuit breaker, or `None` if the service has neither.
+    /// The capacity, the limits and the circuit breaker, or `None` if the service has none of them.
     pub overload: Option<Arc<OverloadPolicy>>,
     /// The policies that apply to every request for this service.
     pub policies: Box<[Name]>,
-    /// The balancing settings, or `None` for plain round robin.
+    /// The balancing settings, or `None` for the defaults.
     pub load_balancing: Option<Arc<LoadBalancing>>,
     /// The directory that the service serves in place of endpoints.
     pub files: Option<Box<Files>>,
@@ -130,6 +131,21 @@ impl ServiceSpec {
         self.health_check
             .as_deref()
             .unwrap_or_else(|| HealthCheck::standard())
+    }
+
+    /// Returns the field `capacity`.
+    #[inline]
+    pub fn capacity(&self) -> Option<&Capacity> {
+        self.overload.as_ref()?.capacity.as_ref()
+    }
+
+    /// Returns the algorithm that chooses an endpoint.
+    #[inline]
+    pub fn balancing_policy(&self) -> BalancingPolicy {
+        self.load_balancing
+            .as_ref()
+            .map(|settings| settings.policy)
+            .unwrap_or_default()
     }
 
     /// Returns the time in which a new or recovered endpoint reaches its full weight.

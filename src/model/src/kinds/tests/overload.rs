@@ -14,10 +14,7 @@ fn limits_and_breakers_are_read() {
             .map(|policy| (*policy).clone())
     };
     assert_eq!(parse(json!({})), None);
-    assert_eq!(
-        parse(json!({"limits": {}})),
-        Some(OverloadPolicy::default())
-    );
+    assert_eq!(parse(json!({"limits": {}})), None);
     let limits =
         json!({"maxConnections": 5, "maxRequests": 10, "maxPending": 0, "retryBudgetPercent": 20});
     let expected = Limits {
@@ -30,7 +27,8 @@ fn limits_and_breakers_are_read() {
         parse(json!({"limits": limits})),
         Some(OverloadPolicy {
             limits: expected,
-            breaker: None
+            breaker: None,
+            capacity: None
         })
     );
     let breaker = parse(json!({"breaker": {"openFor": "1s"}}))

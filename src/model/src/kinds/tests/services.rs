@@ -21,12 +21,12 @@ fn invalid_services_are_reported() {
         (
             json!({"loadBalancing": {"policy": "Random"}}),
             "/loadBalancing/policy",
-            "valid values are RoundRobin, LeastRequest, PeakEwma, ConsistentHash",
+            "valid values are LeastOpen, RoundRobin, LeastRequest, PeakEwma, ConsistentHash",
         ),
         (
             json!({"loadBalancing": {"policy": "Best"}}),
             "/loadBalancing/policy",
-            "valid values are RoundRobin",
+            "valid values are LeastOpen",
         ),
         (
             json!({"loadBalancing": {"hashOn": {}}}),

@@ -130,7 +130,7 @@ impl Exchange<'_> {
             None => {
                 let account = Payer::of_client(&worker.budgets, self.record.client());
                 self.record
-                    .with_use(|entry| entry.buffers_for = Some(Arc::clone(&backend.service)));
+                    .with_use(|entry| entry.delayed_for = Some(Arc::clone(&backend.service)));
                 // Reading the body sends `100 Continue`, so no backend is asked for it.
                 request.present = request.present.without(HeaderSet::EXPECT);
                 request.head.headers.remove(EXPECT);

@@ -13,12 +13,11 @@ use raftgate_model::{Name, Revision, Timestamp, hostname};
 use raftgate_observe::kept::{Fault, KeptAttempt, KeptRequest};
 use raftgate_observe::{ErrorKind, RequestOutcome};
 use raftgate_upstream::census::Place;
-use raftgate_upstream::{BodyProgress, Endpoint};
+use raftgate_upstream::{BodyProgress, Endpoint, Refused};
 
 use super::ending::Awaited;
 use super::{ExchangeRecord, cut};
 use crate::message::protocol::Protocol;
-use crate::worker::waiting::Turn;
 
 const TARGET_BYTES_MAX: usize = 128;
 /// The number of attempts in a record. The last one is always among them.
@@ -73,8 +72,10 @@ pub(super) struct Setbacks {
     /// The outcome that the gateway's error gives the request.
     pub(super) error: Option<RequestOutcome>,
     pub(super) attempts: Vec<KeptAttempt>,
-    first_wait: Option<Turn>,
-    /// The time of all waits for an endpoint.
+    first_wait: Option<Instant>,
+    /// The start of the current wait for a place, and the limit that causes it.
+    pub(super) queued: Option<(Instant, Refused)>,
+    /// The time of all waits for an endpoint or a place.
     pub(super) wait_seconds: f64,
 }
 
@@ -181,14 +182,19 @@ impl ExchangeRecord {
         }
     }
 
-    /// Returns the start and the position of the request's first wait, which later waits continue.
-    pub(crate) fn first_wait(&mut self) -> &mut Option<Turn> {
+    /// Returns the start of the request's first wait, which later waits continue.
+    pub(crate) fn first_wait(&mut self) -> &mut Option<Instant> {
         &mut self.failure.setbacks().first_wait
     }
 
     /// Records a wait for an endpoint, which has lasted from `start` until now.
     #[cold]
     pub(crate) fn note_wait(&mut self, start: Instant) {
+        self.note_delay("wait for an endpoint", start);
+        self.add_wait(start, "waited for an endpoint");
+    }
+
+    pub(super) fn add_wait(&mut self, start: Instant, result: &str) {
         if let Some(watched) = &self.watched {
             watched.set_waiting(false);
         }
@@ -198,10 +204,9 @@ impl ExchangeRecord {
             endpoint: String::new(),
             start: start.saturating_duration_since(self.started).as_secs_f64(),
             seconds,
-            result: "waited for an endpoint".to_owned(),
+            result: result.to_owned(),
         };
         self.failure.setbacks().wait_seconds += seconds;
-        self.note_delay("wait for an endpoint", start);
         let attempts = &mut self.failure.setbacks().attempts;
         attempts.truncate(ATTEMPTS_MAX - 1);
         attempts.push(attempt);

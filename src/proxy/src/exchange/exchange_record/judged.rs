@@ -19,7 +19,12 @@ impl ExchangeRecord {
         if let Some(part) = &self.trial {
             mark_response(part, head.headers_mut());
         }
-        if let Some(watched) = &self.watched {
+        // A trial must notice a capacity that is too low.
+        if let Some(watched) = self
+            .watched
+            .as_ref()
+            .filter(|_| !self.is_shed() || self.trial.is_some())
+        {
             let status = self.outcome().status;
             watched.describe(|observation| {
                 let address = self.failure.endpoint.as_ref().map(|place| &place.address);

@@ -8,6 +8,7 @@ pub(crate) mod ending;
 mod entry;
 mod failure;
 mod judged;
+mod places;
 mod policies;
 mod propagation;
 mod service;
@@ -27,7 +28,7 @@ use raftgate_model::spec::Logged;
 use raftgate_model::trial::TrialId;
 use raftgate_observe::{Completed, Propagators, RecordedHeaders, RequestOutcome, Traces};
 use raftgate_table::{CompiledRule, Matched, Service, UsualCounter, is_grpc};
-use raftgate_upstream::{Admission, ClientBody, InFlight};
+use raftgate_upstream::{ClientBody, InFlight};
 
 use self::client::Reported;
 use self::counters::{Counters, Labels, method_label};
@@ -72,8 +73,7 @@ pub(crate) struct ExchangeRecord {
     error: Option<&'static str>,
     request_id: RequestId,
     log: Option<Box<LogFields>>,
-    /// The guard that counts the request against the service's limits while it is in progress.
-    admission: Option<Box<Admission>>,
+    held: Option<Box<places::Held>>,
     /// The outcome of the last attempt, or a failure if the service had no endpoint.
     pub(super) outcome: BreakerOutcome,
     /// The guard that counts the last attempt against its endpoint, until the body or tunnel ends.
@@ -198,7 +198,7 @@ impl ExchangeRecord {
                 connection.worker().random_id()
             }),
             log,
-            admission: None,
+            held: None,
             outcome: BreakerOutcome::Failure,
             in_flight: None,
             is_background: false,
@@ -295,7 +295,7 @@ impl ExchangeRecord {
 
     #[inline]
     fn record_shape(&mut self) {
-        if let Some(shape) = self.shape.take() {
+        if let Some(shape) = self.shape.take().filter(|_| !self.is_shed()) {
             let sampler = &self.connection.worker().recorders.sampler;
             sampler.record(*shape, self.outcome().status, self.is_of_backend());
         }
@@ -465,7 +465,7 @@ impl Drop for ExchangeRecord {
             self.note_stall();
         }
         let outcome = self.outcome();
-        worker.metrics.request_duration.observe(duration);
+        worker.metrics.observe_request(duration);
         if outcome.side.is_none() {
             self.count_success(&worker.recorders.counters, duration);
             if let Some(endpoint) = self.failure.responder.upgrade() {
@@ -482,6 +482,7 @@ impl Drop for ExchangeRecord {
             }
         }
         if outcome.status >= 400 || duration >= SLOW_SECONDS {
+            self.note_pressure(outcome, duration);
             self.keep(outcome, duration);
         }
         if let Some(fields) = self.log.take() {

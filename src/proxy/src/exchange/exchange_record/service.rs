@@ -10,10 +10,11 @@ use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_observe::{LogThrottle, RequestOutcome, Side};
 use raftgate_table::Service;
-use raftgate_upstream::{Admission, BodyProgress, Endpoint, InFlight, RequestBody};
+use raftgate_upstream::{BodyProgress, Endpoint, InFlight, RequestBody};
 
 use super::ExchangeRecord;
 use super::ending::{Awaited, INCOMPLETE};
+use super::places::Held;
 use crate::exchange::forward::outcome::{
     BreakerOutcome, ClientInfluence, PassiveCheck, is_unavailable,
 };
@@ -24,7 +25,7 @@ use crate::worker::uses::{Entry, Kind, Use};
 /// Counts a response that is read ahead at its endpoint, for balancing, the service's limits and drains.
 #[derive(Debug)]
 pub(crate) struct EndpointGuard {
-    _guards: (Option<Box<Admission>>, Option<InFlight>),
+    _guards: (Option<Box<Held>>, Option<InFlight>),
     counted: Use,
     /// Whether the backend has had to wait for the client.
     pub(crate) was_hindered: Rc<Cell<bool>>,
@@ -52,7 +53,7 @@ impl ExchangeRecord {
         let place = self.with_use(Entry::take_place);
         counted.with(|entry| *entry = place);
         EndpointGuard {
-            _guards: (self.admission.take(), self.in_flight.take()),
+            _guards: (self.held.take(), self.in_flight.take()),
             counted,
             was_hindered: Rc::clone(self.failure.was_hindered.insert(Rc::default())),
         }
@@ -70,17 +71,16 @@ impl ExchangeRecord {
     pub(crate) fn leave_service(&mut self) {
         self.close_attempt();
         self.end_call(false);
-        self.admission = None;
+        self.leave_queue();
+        if let Some(held) = &mut self.held {
+            held.admission = None;
+            held.claims.of_service = None;
+        }
         self.in_flight = None;
         self.with_use(|entry| entry.place = None);
         self.failure.responder = Weak::new();
         self.outcome = BreakerOutcome::Failure;
         self.may_be_processed = false;
-    }
-
-    /// Keeps the request counted against the service's limits until the exchange ends.
-    pub(crate) fn keep_admission(&mut self, admission: Admission) {
-        self.admission = Some(Box::new(admission));
     }
 
     /// Records an attempt to send `request` to an endpoint.
@@ -207,7 +207,12 @@ impl ExchangeRecord {
         let check = self.passive_check(service);
         let is_shielded = check.is_shielded;
         check.note_call(endpoint, is_unavailable);
-        if let Some(admission) = self.admission.as_mut().filter(|_| !is_shielded) {
+        if let Some(admission) = self
+            .held
+            .as_mut()
+            .and_then(|held| held.admission.as_mut())
+            .filter(|_| !is_shielded)
+        {
             note_outcome(admission, service, is_unavailable);
         }
         self.outcome = if is_unavailable {

@@ -10,7 +10,7 @@ use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_model::spec::Rule;
 use raftgate_upstream::{
-    Admission, BodyProgress, BodyState, Delivery, Endpoint, RequestBody, Reuse, SendError,
+    Admission, BodyProgress, BodyState, Delivery, Endpoint, Refused, RequestBody, Reuse, SendError,
     SendFailure, UpstreamBody,
 };
 
@@ -144,7 +144,7 @@ impl<'a> Attempts<'a> {
         let sent = within(
             self.connection,
             deadline,
-            pin!(upstream.send_for(client, endpoint, request, inform)),
+            pin!(upstream.send_for(client, record.claims(), endpoint, request, inform)),
         )
         .await;
         match sent {
@@ -214,10 +214,9 @@ impl<'a> Attempts<'a> {
             // The limit applies to the whole service, and slow clients can exhaust it.
             self.note_outcome(record, BreakerOutcome::Excused);
             let name = &self.backend.service.id.name;
-            let exceeded = &self.connection.worker().metrics.limit_exceeded;
-            exceeded
-                .with_label_values(&[name.as_str(), "connections"])
-                .inc();
+            self.connection
+                .worker()
+                .count_refusal(&self.backend.service, Refused::Connections);
             return Err(ProxyError::upstream(name, &failure));
         }
         let progress = attempt.client.progress;
@@ -286,6 +285,7 @@ impl<'a> Attempts<'a> {
         if attempt.has_client_deadline() {
             record.note_abandoned();
         }
+        record.note_given_up();
         record.note_failed_attempt(&"no response in time");
         let started = record.started();
         let is_foreign = self.is_foreign_timeout(attempt.deadline);

@@ -17,7 +17,8 @@ use raftgate_base::time;
 use raftgate_model::spec::Rule;
 use raftgate_table::Service;
 use raftgate_upstream::{
-    Admission, Endpoint, NoEndpoint, RequestBody, Reuse, UpstreamBody, Upstreams,
+    Admission, Endpoint, InFlight, NoEndpoint, RequestBody, Reuse, ServiceLoad, UpstreamBody,
+    Upstreams,
 };
 
 use self::attempts::{Attempts, Step};
@@ -86,6 +87,21 @@ pub(super) async fn forward(
     backend.note_unserved(false);
     loop {
         let upstreams = &connection.worker().upstreams;
+        let version = newer.as_ref().unwrap_or(service);
+        if version.spec.overload.is_some() && ServiceLoad::has_queue(&version.spec) {
+            let has_waited =
+                match overload::take_place(destination, version, (&mut request, options), record) {
+                    Some(waiting) => waiting.await.map(|()| true)?,
+                    None => false,
+                };
+            if has_waited {
+                // The endpoints may have changed during the wait.
+                let current = newer.insert(current_version(destination, record));
+                pinned = pinned.and_then(|endpoint| {
+                    upstreams.pinned(current, backend.certificate.as_ref(), endpoint.hash())
+                });
+            }
+        }
         let chosen = choose_endpoint(
             upstreams,
             backend,
@@ -117,7 +133,7 @@ pub(super) async fn forward(
             // The failure may have been caused by a stale pooled connection, so open a new one.
             false => Reuse::No,
         };
-        record.in_flight = Upstreams::begin_request(service, &endpoint);
+        record.in_flight = Some(InFlight::new(&endpoint));
         attempts.retries.has_alternative =
             rule.retry.is_some() && upstreams.has_alternative(service, &endpoint, &tried);
         let step = attempts.once(&endpoint, request, reuse, record).await;
@@ -130,7 +146,7 @@ pub(super) async fn forward(
                 .inc();
         }
         let has_response = matches!(step, Ok(Step::Responded(_)));
-        count_attempt(upstreams, &endpoint, has_response, record);
+        count_attempt(upstreams, service, &endpoint, has_response, record);
         let next = match step? {
             Step::Responded(forwarded) => {
                 record.note_responder(&endpoint);
@@ -164,6 +180,7 @@ pub(super) async fn forward(
         };
         if !next.wait.is_zero() {
             let start = time::now();
+            record.free_place();
             let waited = within(connection, None, pin!(tokio::time::sleep(next.wait))).await;
             record.note_delay("pause before a retry", start);
             waited.ok_or_else(|| ProxyError::response_timeout(&service.id.name))?;
@@ -237,6 +254,7 @@ async fn unserved(
     }
     // A wait is no failure for the breaker.
     record.outcome = BreakerOutcome::Excused;
+    record.free_place();
     let is_repeatable = request.method().is_idempotent() || !record.may_be_processed;
     if (is_repeatable && backend.plan_restart())
         || worker.upstreams.has_usable_fallback(table, service)
@@ -259,6 +277,7 @@ async fn unserved(
 #[inline]
 fn count_attempt(
     upstreams: &Upstreams,
+    service: &Service,
     endpoint: &Endpoint,
     has_response: bool,
     record: &mut ExchangeRecord,
@@ -267,14 +286,14 @@ fn count_attempt(
     let seconds = record.upstream_seconds().filter(|_| has_response);
     endpoint.count_timed_attempt(record.started(), is_failure, seconds);
     if let Some(failed) = record.in_flight.take_if(|_| is_failure) {
-        upstreams.note_failed_request(failed);
+        upstreams.note_failed_request(failed, time::since(record.started()));
     }
     // An error that the client caused says nothing about the endpoint's speed.
     if let Some(request) = &record.in_flight
-        && has_response
+        && let Some(seconds) = seconds
         && !matches!(record.outcome, BreakerOutcome::Excused)
     {
-        request.note_response();
+        request.note_response(service, seconds);
     }
 }
 

@@ -73,6 +73,22 @@ impl Exchange<'_> {
             }
         };
         self.note_passed(routed, chain, head, &mut passed);
+        if !passed.places.is_empty() {
+            self.record
+                .keep_caller_places(std::mem::take(&mut passed.places));
+        }
+        let worker = self.connection.worker();
+        if let Some(backend) = &backend
+            && (backend.service.spec.overload.is_some() || self.carried.restart().is_some())
+        {
+            let callers = (&passed.callers[..], &caller.confinement);
+            self.record.set_standing(worker.checks.standing(
+                chain,
+                routed.matched,
+                &backend.service.id.name,
+                callers,
+            ));
+        }
         // No script must read such a body.
         if matches!(decision.obstacle(), Some(Obstacle::TooLarge)) {
             return Err(ProxyError::body_too_large().into());

@@ -10,7 +10,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use raftgate_model::Name;
 use raftgate_table::{Matched, Service};
-use raftgate_upstream::{InFlight, RequestBody, Reuse, UpstreamBody, Upstreams};
+use raftgate_upstream::{InFlight, RequestBody, Reuse, UpstreamBody};
 use tokio::time::{Instant, timeout_at};
 
 use crate::connection::Downstream;
@@ -19,8 +19,8 @@ use crate::exchange::forward::outcome::{PassiveCheck, is_provoked};
 use crate::exchange::forward::overload;
 use crate::exchange::prepare::backend::{names_endpoint, set_host};
 use crate::exchange::prepare::first_report::await_first_report;
+use crate::worker::queue::Waiter;
 use crate::worker::uses::Use;
-use crate::worker::waiting::{Turn, Waiter};
 
 /// The maximum number of attempts if a connection cannot be opened or is closed before a response
 /// arrives.
@@ -96,19 +96,9 @@ impl ServiceCall<'_> {
             true => await_first_report(self.connection.worker(), service, Some(self.timeout)).await,
             false => Arc::clone(service),
         };
-        let mut admission = None;
-        if let Some(policy) = &service.spec.overload {
-            let foreign = snapshot.foreign_team(&rule.route, &service.id.name);
-            let admitted = timeout_at(
-                deadline,
-                overload::admit(self.connection.worker(), service, policy, foreign),
-            )
-            .await;
-            admission = admitted
-                .ok()
-                .and_then(Result::ok)
-                .ok_or(CallError::OverLimit)?;
-        }
+        let foreign = snapshot.foreign_team(&rule.route, &service.id.name);
+        let mut admission = overload::admit(self.connection.worker(), service, foreign)
+            .map_err(|_| CallError::OverLimit)?;
         let mut is_excused = false;
         let outcome = self
             .exchange(service, build, deadline, &mut is_excused)
@@ -144,23 +134,33 @@ impl ServiceCall<'_> {
         let mut tried = Vec::new();
         let mut reuse = Reuse::Any;
         let mut version = Arc::clone(service);
-        let mut turn = None;
+        let mut since = None;
         let mut unserved = None;
         loop {
             if let Some(error) = unserved.take() {
-                Box::pin(self.wait(service, deadline, &mut turn, is_excused))
+                Box::pin(self.wait(service, deadline, &mut since, is_excused))
                     .await
                     .ok_or(error)?;
                 version = self.connection.worker().version_for_retry(service, false);
                 tried.clear();
             }
+            let Ok(place) = self
+                .connection
+                .worker()
+                .take_place(&self.waiter(&version, deadline))
+                .await
+            else {
+                *is_excused = true;
+                return Err(CallError::OverLimit);
+            };
             let Ok(endpoint) = upstreams.endpoint(&version, certificate, None, &tried) else {
                 unserved = Some(CallError::NoEndpoint);
                 continue;
             };
             let _counted = Use::at(self.connection.worker(), &endpoint);
             tried.push(Rc::clone(&endpoint));
-            let in_flight = Upstreams::begin_request(service, &endpoint);
+            let in_flight = InFlight::new(&endpoint);
+            let started = Instant::now();
             let may_retry = |is_stale: bool| {
                 tried.len() < TRIES_MAX && (is_stale || upstreams.has_untried(service, &tried))
             };
@@ -194,12 +194,14 @@ impl ServiceCall<'_> {
                 Ok(Ok(response)) => {
                     check.note_status(&endpoint, response.status());
                     *is_excused = is_provoked(response.status().as_u16());
-                    match in_flight {
-                        Some(request) if response.status().is_server_error() && !*is_excused => {
-                            upstreams.note_failed_request(request);
-                        }
-                        request => request.iter().for_each(InFlight::note_response),
-                    }
+                    place.iter().for_each(|place| place.note_response());
+                    let _in_flight = if response.status().is_server_error() && !*is_excused {
+                        upstreams.note_failed_request(in_flight, started.elapsed());
+                        None
+                    } else {
+                        in_flight.note_response(service, started.elapsed().as_secs_f64());
+                        Some(in_flight)
+                    };
                     return timeout_at(deadline, self.read(response))
                         .await
                         .unwrap_or(Err(CallError::TimedOut));
@@ -221,31 +223,27 @@ impl ServiceCall<'_> {
         }
     }
 
+    fn waiter<'a>(&'a self, service: &'a Arc<Service>, deadline: Instant) -> Waiter<'a> {
+        Waiter {
+            connection: Some(self.connection),
+            deadline: Some(deadline.into()),
+            ..Waiter::new(self.matched, service, self.connection.peer())
+        }
+    }
+
     /// Waits for an endpoint, if the service lets requests wait. That is no failure for its breaker.
     async fn wait(
         &self,
-        service: &Service,
+        service: &Arc<Service>,
         deadline: Instant,
-        turn: &mut Option<Turn>,
+        since: &mut Option<std::time::Instant>,
         is_excused: &mut bool,
     ) -> Option<()> {
-        let ServiceCall {
-            connection,
-            matched,
-            ..
-        } = *self;
-        connection.worker().wait_limit(service)?;
+        let worker = self.connection.worker();
+        worker.wait_limit(service)?;
         *is_excused = true;
-        let waiter = Waiter {
-            matched,
-            service,
-            connection,
-            client: connection.peer(),
-            deadline: Some(deadline.into()),
-        };
-        connection
-            .worker()
-            .wait_for_endpoint(waiter, turn)
+        worker
+            .wait_for_endpoint(self.waiter(service, deadline), since)
             .await
             .ok()
     }

@@ -11,6 +11,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +20,17 @@ use http::header::TE;
 use http::{HeaderValue, Request, Response, StatusCode, request};
 use http_body_util::BodyExt;
 use hyper::body::Body;
+use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_model::spec::{Filter, RequestMirror, Timeouts};
 use raftgate_table::{Matched, Service};
-use raftgate_upstream::{Endpoint, RequestBody, Reuse, UpstreamBody, Upstreams};
+use raftgate_upstream::{Endpoint, RequestBody, Reuse, UpstreamBody};
 use tokio::task::JoinSet;
 
 use super::backend::{names_endpoint, set_host};
 use crate::exchange::policies::identity::CallerHeaders;
 use crate::worker::Worker;
+use crate::worker::queue::Waiter;
 use crate::worker::uses::Use;
 
 /// The maximum number of mirrored requests in flight per worker.
@@ -160,6 +163,13 @@ fn begin(
         .snapshot
         .client_certificate(service)
         .map_err(|_| "no_certificate")?;
+    // A copy occupies a worker like any request, but it does not wait.
+    let waiter = Waiter::new(matched, service, Ipv4Addr::UNSPECIFIED.into());
+    let at_service = service
+        .spec
+        .capacity()
+        .map(|_| worker.try_place(&waiter).ok_or("busy"))
+        .transpose()?;
     let endpoint = worker
         .upstreams
         .endpoint(service, certificate, None, &[])
@@ -188,7 +198,7 @@ fn begin(
     let limit = limit(matched.rule.rule.timeouts());
     let results = worker.metrics.mirrors.clone();
     in_flight.tasks.spawn_local(async move {
-        let _guards = (place, counted);
+        let _guards = (place, counted, at_service);
         let name = copy.service.id.name.clone();
         // A lagging body also makes the send fail, so check for the lag first.
         let result = tokio::select! {
@@ -217,7 +227,8 @@ struct MirroredRequest {
 impl MirroredRequest {
     /// Sends the request, discards the response, and returns the result as a metric label.
     async fn send(self, request: Box<Request<RequestBody>>) -> &'static str {
-        let in_flight = Upstreams::begin_request(&self.service, &self.endpoint);
+        let in_flight = raftgate_upstream::InFlight::new(&self.endpoint);
+        let started = time::now();
         let opened = self
             .endpoint
             .connection_for(
@@ -232,9 +243,7 @@ impl MirroredRequest {
         };
         match upstream.send(&self.endpoint, request, |_| {}).await {
             Ok(response) => {
-                if let Some(request) = &in_flight {
-                    request.note_response();
-                }
+                in_flight.note_response(&self.service, time::since(started).as_secs_f64());
                 discard_response(response).await;
                 "sent"
             }

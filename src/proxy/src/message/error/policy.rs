@@ -72,6 +72,11 @@ impl ProxyError {
                     ..denied(StatusCode::TOO_MANY_REQUESTS, detail)
                 }
             }
+            Reason::TooManyOpen { wait, .. } => ProxyError {
+                help: vec![super::retry_after(*wait)],
+                violated_policy: Some(policy.clone()),
+                ..denied(StatusCode::TOO_MANY_REQUESTS, "too many open requests")
+            },
             Reason::TooMany { wait, .. } => {
                 let seconds = wait.as_nanos().div_ceil(1_000_000_000).max(1) as u64;
                 ProxyError {

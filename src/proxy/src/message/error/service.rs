@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use raftgate_model::Name;
-use raftgate_observe::Side;
+use raftgate_observe::{OVERLOADED, Side};
 use raftgate_upstream::{MissingSocket, NoEndpoint, Refused, SendFailure, TlsProblem};
 
 use super::{ProxyError, retry_after};
@@ -56,10 +56,15 @@ impl ProxyError {
         )
     }
 
-    /// Returns 503 for a service that has reached its request limit or whose circuit breaker is
+    /// Returns 503 for a service that has reached a limit or whose circuit breaker is
     /// open.
     pub(crate) fn over_limit(name: &Name, refused: Refused) -> ProxyError {
         let (detail, wait) = match refused {
+            Refused::Capacity => (format!("service {name} is overloaded"), Duration::ZERO),
+            Refused::Connections => (
+                format!("service {name}: the maxConnections limit has been reached"),
+                Duration::ZERO,
+            ),
             Refused::Requests => (
                 format!("service {name} has reached its limit on concurrent requests"),
                 Duration::ZERO,
@@ -72,13 +77,14 @@ impl ProxyError {
                 time,
             ),
         };
+        let error = if refused == Refused::Capacity {
+            OVERLOADED
+        } else {
+            "connection_limit_reached"
+        };
         ProxyError {
             help: vec![retry_after(wait)],
-            ..ProxyError::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "connection_limit_reached",
-                detail,
-            )
+            ..ProxyError::new(StatusCode::SERVICE_UNAVAILABLE, error, detail)
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use raftgate_model::Name;
 use raftgate_model::spec::StreamMode;
 use raftgate_table::{Service, Snapshot};
-use raftgate_upstream::{Admission, Endpoint, InFlight, SendFailure, Upstreams};
+use raftgate_upstream::{Admission, Claims, Endpoint, InFlight, SendFailure, Upstreams};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::task::{AbortHandle, spawn_local};
@@ -70,6 +70,8 @@ struct Open {
     idle_timeout: Duration,
     /// The route's `responses`, unless that is 0.
     responses: Option<u32>,
+    /// The precise time of the first datagram.
+    opened: Instant,
     started: Instant,
     last_datagram: Instant,
     sent: u64,
@@ -80,6 +82,7 @@ struct Open {
     counted: Use,
     in_flight: Option<InFlight>,
     admission: Option<Admission>,
+    _claims: Claims,
     record: Option<StreamRecord>,
     _permits: Permits,
 }
@@ -194,6 +197,7 @@ impl Flow {
             matched,
             service,
             admission,
+            claims,
         } = admit_client(worker, client, preferred, record, &counted).await?;
         let sender = (client.address(), "");
         let endpoint =
@@ -229,12 +233,13 @@ impl Flow {
         Ok(Box::new(Open {
             socket: Rc::new(socket),
             // A lane says nothing about the load, because the datagrams are balanced one by one.
-            in_flight: Upstreams::begin_request(&service, &endpoint).filter(|_| lane.is_none()),
+            in_flight: lane.is_none().then(|| InFlight::new(&endpoint)),
             service,
             endpoint,
             peer,
             idle_timeout: rule.timeouts().idle.unwrap_or_default(),
             responses: responses.filter(|count| *count > 0),
+            opened: raftgate_base::time::now(),
             started: worker.now(),
             last_datagram: worker.now(),
             sent: 0,
@@ -243,6 +248,7 @@ impl Flow {
             is_judged: false,
             counted,
             admission,
+            _claims: claims,
             record: None,
             _permits: permits,
         }))
@@ -371,7 +377,10 @@ impl Open {
         }
         if failure.is_none() {
             self.endpoint.note_answer();
-            self.in_flight.iter().for_each(InFlight::note_response);
+            let seconds = raftgate_base::time::since(self.opened).as_secs_f64();
+            self.in_flight
+                .iter()
+                .for_each(|flow| flow.note_response(&self.service, seconds));
         }
     }
 

@@ -131,7 +131,7 @@ const CASES: &[(&str, &str, &[Step], &str)] = &[
     ("GET", "missing service", &[], "failed gateway 500 proxy_configuration_error"),
     ("GET", "no endpoint", &[], "failed endpoint 503 destination_unavailable"),
     ("GET", "maxRequests", &[Wait], "failed gateway 503 connection_limit_reached"),
-    ("GET", "maxConnections", &[Wait], "failed gateway 504 http_response_timeout"),
+    ("GET", "maxConnections", &[Wait], "failed gateway 503 connection_limit_reached"),
     ("GET", "refusing", &[], "failed endpoint 502 connection_refused, excluded"),
     ("GET", "", &[Accept, Send(b"nonsense\r\n\r\n")], "failed endpoint 502 http_protocol_error, counted"),
     ("POST", "", &[Accept, Upload(true, b"ab"), Receive(b"ab"), Close],

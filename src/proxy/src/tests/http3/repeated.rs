@@ -16,6 +16,9 @@ macro_rules! over_http3 {
 }
 
 over_http3! {
+    capacity {
+        a_request_leaves_the_queue_after_max_wait_or_its_rules_timeout
+    }
     bodies {
         a_response_chunk_is_forwarded_before_the_next_is_sent
         a_request_chunk_passes_before_the_next_is_sent

@@ -9,6 +9,8 @@ Policy:
   respond: [{statusCode: 429}, {statusCode: 429, exemptAddresses: [10.0.0.0/8]}, {statusCode: 202}]
   quota: [{}]
   rateLimit: [{requests: 1000000, per: 1s}]
+  concurrency: "skipped: like a rate limit, it is no guard"
+  priority: "skipped: it changes only the order of a queue"
   authentication: generated
   externalAuth: [{backendRef: {name: auth}, timeout: 30s}]
   access: [{allow: [{consumers: [ada]}]}, {allow: [{consumers: [bob]}]}, {allow: [{groups: [staff], methods: [GET]}]}]

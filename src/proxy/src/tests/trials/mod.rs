@@ -137,14 +137,17 @@ impl Tried {
         self.send_at(50, count, target, headers)
     }
 
+    fn grant(&self, share: u8) {
+        let now = time::now();
+        let trials = self.gateway.live.trials();
+        trials
+            .request(ID, SLOW_AFTER, now)
+            .grant(share, u64::MAX, now);
+    }
+
     fn send_at(&self, share: u8, count: usize, target: &str, headers: &str) -> Vec<String> {
         let send = |_| {
-            let now = time::now();
-            self.gateway
-                .live
-                .trials()
-                .request(ID, SLOW_AFTER, now)
-                .grant(share, u64::MAX, now);
+            self.grant(share);
             self.gateway.request(&format!(
                 "GET {target} HTTP/1.1\r\nHost: a.example\r\n{headers}\r\n"
             ))
@@ -226,6 +229,34 @@ pub(super) fn only_affected_requests_take_part_and_only_with_a_grant() {
     tried.change(|state| apply(state, CommandBody::Discard(ID.upload(None))));
     assert_eq!(count(&tried.send(30, "/changed", ""), "old"), 30);
     assert!(tried.trial.report().is_err());
+}
+
+#[test]
+fn both_versions_of_a_service_share_the_capacity_of_the_same_workers() {
+    let workers = super::capacity::Workers::start();
+    let endpoints = json!([{"address": workers.backend.address}]);
+    let spec = |timeout| json!({"endpoints": endpoints, "capacity": {"total": 1}, "connectTimeout": timeout});
+    let tried = Tried::start(
+        &[(Service, "s", spec("1s")), (Route, "r", route_to("s"))],
+        &[(Service, "s", spec("2s"))],
+    );
+    tried.grant(50);
+    let send = |number| {
+        tried.gateway.sent(&format!(
+            "GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 10.0.0.{number}\r\n\r\n"
+        ))
+    };
+    let mut clients = Vec::from_iter((0..60).map(send));
+    block_until("all but two wait", || {
+        tried.gateway.usage("s").waiting == 58
+    });
+    workers.finish("*");
+    assert!(
+        clients
+            .iter_mut()
+            .all(|client| status(&client.response()) == 200)
+    );
+    assert!(tried.groups(60)[0].requests() > 0);
 }
 
 #[test]

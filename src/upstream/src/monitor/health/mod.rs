@@ -19,6 +19,7 @@ mod tests;
 
 mod abandoned;
 mod exclusion;
+mod load;
 mod recent;
 mod verdict;
 
@@ -30,6 +31,7 @@ use parking_lot::{Mutex, MutexGuard};
 use raftgate_base::backoff::Backoff;
 use raftgate_base::time;
 use raftgate_model::spec::PassiveCheck;
+use raftgate_overload::EndpointCounts;
 use raftgate_table::ServiceId;
 
 pub(super) use self::exclusion::ExcludedEndpoints;
@@ -40,6 +42,7 @@ use self::abandoned::Abandoned;
 use self::recent::Window;
 use self::verdict::{CheckResult, CheckState};
 use crate::addresses::EndpointId;
+use crate::overload::ServiceLoad;
 
 static RECOVERIES: AtomicU64 = AtomicU64::new(0);
 
@@ -78,6 +81,7 @@ pub(super) struct Owner {
     pub(super) endpoint: EndpointId,
     health: Weak<EndpointHealth>,
     excluded: Arc<ExcludedEndpoints>,
+    load: Arc<ServiceLoad>,
 }
 
 /// The health of one endpoint.
@@ -103,8 +107,8 @@ pub(crate) struct EndpointHealth {
     failures: AtomicU64,
 
     recent: Window,
-    /// The number of requests in flight, if the service's policy compares loads.
-    in_flight: AtomicU32,
+    /// The numbers of requests in flight on this node, and on the others while the service's capacity is used up.
+    pub(crate) in_flight: EndpointCounts,
     /// The time at which this node learned of the endpoint.
     created: u64,
     /// The time at which the endpoint was added to a service in use, or recovered. Zero if it has
@@ -149,6 +153,7 @@ impl EndpointHealth {
         service: &ServiceId,
         endpoint: &EndpointId,
         excluded: &Arc<ExcludedEndpoints>,
+        load: Arc<ServiceLoad>,
     ) -> Arc<EndpointHealth> {
         Arc::new_cyclic(|health| {
             let service = service.clone();
@@ -158,6 +163,7 @@ impl EndpointHealth {
                 endpoint,
                 health: Weak::clone(health),
                 excluded: Arc::clone(excluded),
+                load,
             };
             EndpointHealth {
                 owner: Some(owner),
@@ -322,18 +328,6 @@ impl EndpointHealth {
         if is_failure {
             self.failures.fetch_add(1, Ordering::Relaxed);
         }
-    }
-
-    pub(crate) fn begin_request(&self) {
-        self.in_flight.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(crate) fn end_request(&self) {
-        self.in_flight.fetch_sub(1, Ordering::Relaxed);
-    }
-
-    pub(crate) fn requests_in_flight(&self) -> u32 {
-        self.in_flight.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_used(&self) -> bool {

@@ -24,6 +24,22 @@ function readingCell(reading) {
   return [h('span.row', mark(!reading.marked && reading.exclusion && reason !== 'unchecked' ? 'bad' : 'neutral'), h('strong', reason), since), h('span.small', reading.reason?.replace(`${reading.address}: `, ''))];
 }
 
+/**
+ * Returns the sums of a service's queues on all nodes, and the longest of their recent waits.
+ * @param {Api['ServiceEndpoints'][]} views
+ */
+function queueTable(views) {
+  const queues = views.flatMap((view) => view.queue ?? []);
+  const limit = Math.max(0, ...queues.map((queue) => queue.limit ?? 0));
+  const sum = (/** @type {'open' | 'waiting'} */ field) => count(queues.reduce((total, queue) => total + queue[field], 0));
+  return queues.length > 0 && table('Queue', ['queue'], (name) => name, [
+    { heading: 'Limit of all nodes', class: 'number', cell: () => (limit ? count(limit) : '–') },
+    { heading: 'Open requests', class: 'number', cell: () => sum('open') },
+    { heading: 'Waiting requests', class: 'number', cell: () => sum('waiting') },
+    { heading: 'Time in the queue', class: 'number', cell: () => duration(Math.max(...queues.map((queue) => queue.waitSeconds))) },
+  ]);
+}
+
 /** @param {Endpoints} endpoints */
 function endpointTable({ latest, endpoints }) {
   const views = latest.nodes ?? [];
@@ -47,7 +63,7 @@ function endpointTable({ latest, endpoints }) {
     { heading: 'Weight', class: 'number wide', cell: (endpoint) => any(endpoint)?.weight },
     { heading: 'Action', cell: (endpoint) => drainButton(latest, any(endpoint)?.address ?? '') },
   ]);
-  return [partial(latest.missing), warnings, rows, endpoints.length > ROWS_MAX && h('p.card-note', `${count(endpoints.length - ROWS_MAX)} more are not shown.`)];
+  return [partial(latest.missing), warnings, rows, endpoints.length > ROWS_MAX && h('p.card-note', `${count(endpoints.length - ROWS_MAX)} more are not shown.`), queueTable(views)];
 }
 
 /** @param {string} service */

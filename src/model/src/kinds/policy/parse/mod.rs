@@ -1,7 +1,7 @@
 //! Parses policies and the references to them.
 
 pub(crate) mod jwt;
-mod rate_limit;
+pub(super) mod rate_limit;
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderName, HeaderValue, StatusCode};
 
 use super::networks::{Networks, parse_network};
-use super::{KIND, error_pages, is_section};
+use super::{KIND, error_pages, fairness, is_section};
 use crate::Name;
 use crate::header_value;
 use crate::intent::{self, Intent};
@@ -48,6 +48,12 @@ pub(crate) fn policy(cursor: &Cursor<'_>, report: &mut Report) -> Option<PolicyS
     });
     let rate_limit = object.optional("rateLimit", |field| {
         rate_limit::rate_limit(field, report).map(Box::new)
+    });
+    let concurrency = object.optional("concurrency", |field| {
+        fairness::concurrency(field, report).map(Box::new)
+    });
+    let priority = object.optional("priority", |field| {
+        fairness::priorities(field, report).map(Box::new)
     });
     let authentication = object.optional("authentication", |field| {
         authentication(field, report).map(Box::new)
@@ -92,6 +98,8 @@ pub(crate) fn policy(cursor: &Cursor<'_>, report: &mut Report) -> Option<PolicyS
         addresses: addresses?,
         respond: respond?,
         rate_limit: rate_limit?,
+        concurrency: concurrency?,
+        priority: priority?,
         authentication: authentication?,
         external_auth: external_auth?,
         access: access?,

@@ -12,6 +12,9 @@ use crate::spec::{LimitKey, Quota, RateLimit};
 /// The longest time that an empty bucket may take to refill to `burst`, in nanoseconds.
 const REFILL_NANOS_MAX: u128 = 366 * 86_400 * 1_000_000_000;
 
+/// The setting of each group, by its name.
+type ByGroup<T> = Box<[(Box<str>, T)]>;
+
 /// The keys that have no `:NAME` argument.
 const SIMPLE_KEYS: [(&str, LimitKey); 4] = [
     ("address", LimitKey::Address),
@@ -30,44 +33,54 @@ pub(crate) fn rate_limit(cursor: &Cursor<'_>, report: &mut Report) -> Option<Rat
         field.fail(report, "must be a whole number of seconds");
     }
     let quota = quota(&object, per, report);
-    let field = object.require("by", report)?;
-    let by = field.list(report).map(|fields| {
-        let keys = fields.iter().filter_map(|field| field.read(key, report));
-        keys.collect::<Box<[LimitKey]>>()
+    let by = keys(&object, report);
+    let groups = groups(&object, report, |group, report| {
+        self::quota(&group.object(report)?, per, report)
     });
-    if let Some(keys) = by.as_deref().filter(|keys| !keys.is_empty())
-        && keys.iter().all(|key| matches!(key, LimitKey::Header(_)))
-    {
-        report.warn(
-            field.path(),
-            "clients can get a new bucket by changing the header: add a second policy that counts \
-             by \"address\"",
-        );
-    }
-    let groups = match object.get("groups") {
-        None => Some(Box::default()),
-        Some(field) => field.members(report).and_then(|members| {
-            let read = |(name, settings): (&str, Cursor<'_>)| {
-                report.in_member(field.path(), name, |report| {
-                    let name = settings.check(report, group(name));
-                    let object = settings.object(report)?;
-                    Some((name?, self::quota(&object, per, report)?))
-                })
-            };
-            members
-                .into_iter()
-                .map(read)
-                .collect::<Vec<_>>()
-                .into_iter()
-                .collect::<Option<Box<[_]>>>()
-        }),
-    };
     Some(RateLimit {
         quota: quota?,
         per: per?,
         by: by?,
         groups: groups?,
     })
+}
+
+/// Parses the field `by` of a limit.
+pub(crate) fn keys(section: &Object<'_>, report: &mut Report) -> Option<Box<[LimitKey]>> {
+    let field = section.require("by", report)?;
+    let fields = field.list(report)?;
+    let keys: Box<[LimitKey]> = fields
+        .iter()
+        .filter_map(|field| field.read(key, report))
+        .collect();
+    if !keys.is_empty() && keys.iter().all(|key| matches!(key, LimitKey::Header(_))) {
+        report.warn(
+            field.path(),
+            "clients can get a new bucket by changing the header: add a second policy that counts \
+             by \"address\"",
+        );
+    }
+    Some(keys)
+}
+
+/// Parses the field `groups` of a section. `read` parses the setting of one group.
+pub(crate) fn groups<T>(
+    section: &Object<'_>,
+    report: &mut Report,
+    read: impl Fn(&Cursor<'_>, &mut Report) -> Option<T>,
+) -> Option<ByGroup<T>> {
+    let Some(field) = section.get("groups") else {
+        return Some(Box::default());
+    };
+    let members = field.members(report)?;
+    let parsed = Vec::from_iter(members.into_iter().map(|(name, settings)| {
+        report.in_member(field.path(), name, |report| {
+            settings
+                .check(report, group(name))
+                .zip(read(&settings, report))
+        })
+    }));
+    parsed.into_iter().collect()
 }
 
 fn quota(object: &Object<'_>, per: Option<Duration>, report: &mut Report) -> Option<Quota> {
