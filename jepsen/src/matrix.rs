@@ -149,7 +149,7 @@ impl fmt::Display for Totals {
 }
 
 /// The workloads. Each is also run with `none` and with `mix`.
-const WORKLOADS: [&str; 15] = [
+const WORKLOADS: [&str; 16] = [
     "register",
     "txn",
     "set",
@@ -164,6 +164,7 @@ const WORKLOADS: [&str; 15] = [
     "cache",
     "deploys",
     "quotas",
+    "capacity",
     "trials",
 ];
 
@@ -525,7 +526,7 @@ mod tests {
             requests.iter().map(Request::name).collect();
         assert_eq!(
             (names.len(), requests.len()),
-            (30 + Fault::ALL.len(), 30 + Fault::ALL.len())
+            (32 + Fault::ALL.len(), 32 + Fault::ALL.len())
         );
         assert!(
             requests

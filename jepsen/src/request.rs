@@ -22,7 +22,7 @@ pub(crate) const TIME_MAX: u64 = 24 * 3600;
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub(crate) struct Request {
     /// The workload: register, txn, set, watch, traffic, membership, endpoints, limits, tokens,
-    /// ephemeral, listeners, cache, deploys, quotas or trials.
+    /// ephemeral, listeners, cache, deploys, quotas, capacity or trials.
     #[arg(long, default_value = "register", value_parser = |text: &str| workload(text).map(|_| text.to_owned()))]
     pub(crate) workload: String,
     /// The faults to inject, separated by commas. `none` injects nothing, and `mix` runs two to
@@ -162,6 +162,7 @@ pub(crate) fn workload(name: &str) -> Result<Workload, String> {
         ("cache", Workload::Cache),
         ("deploys", Workload::Deploys),
         ("quotas", Workload::Quotas),
+        ("capacity", Workload::Capacity),
         ("trials", Workload::Trials),
     ];
     let found = known

@@ -332,6 +332,7 @@ async fn set_up(
         cache: Arc::default(),
         deploys: Arc::default(),
         quotas: Arc::default(),
+        capacity: Arc::default(),
         trials: Arc::default(),
         stop,
     };
@@ -399,6 +400,9 @@ async fn conclude(
         }
         if context.workload == Workload::Quotas {
             wrong.extend(workload::quotas::conclude(context).await);
+        }
+        if context.workload == Workload::Capacity {
+            wrong.extend(workload::capacity::conclude(context).await);
         }
         if context.workload == Workload::Deploys {
             wrong.extend(workload::deploys::conclude(context));

@@ -32,6 +32,7 @@ pub(crate) enum Workload {
     Cache,
     Deploys,
     Quotas,
+    Capacity,
     Trials,
 }
 

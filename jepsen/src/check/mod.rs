@@ -222,6 +222,7 @@ fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
         | Workload::Listeners
         | Workload::Cache
         | Workload::Deploys
+        | Workload::Capacity
         | Workload::Quotas => report::FINAL,
         Workload::Limits => report::LIMITS,
         Workload::Tokens => report::TOKENS,

@@ -69,6 +69,7 @@ pub(super) fn context(cluster: Cluster, is_over: bool) -> FaultContext {
         cache: Arc::default(),
         deploys: Arc::default(),
         quotas: Arc::default(),
+        capacity: Arc::default(),
         trials: Arc::default(),
         stop,
     })

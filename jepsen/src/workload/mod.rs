@@ -5,6 +5,7 @@
 //! last revision that the client saw, so preconditions vary between runs.
 
 pub(crate) mod cache;
+pub(crate) mod capacity;
 mod choice;
 pub(crate) mod deploys;
 mod drive;
@@ -81,6 +82,8 @@ pub(crate) struct TestContext {
     pub(crate) cache: Arc<Mutex<cache::CacheLog>>,
     /// The observations of the `deploys` workload.
     pub(crate) deploys: Arc<Mutex<deploys::DeployLog>>,
+    /// The observations of the `capacity` workload.
+    pub(crate) capacity: Arc<Mutex<capacity::CapacityLog>>,
     /// The observations of the `quotas` workload.
     pub(crate) quotas: Arc<Mutex<quotas::QuotaLog>>,
     /// The observations of the `trials` workload.
@@ -167,6 +170,7 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
             | Workload::Cache
             | Workload::Deploys
             | Workload::Quotas
+            | Workload::Capacity
             | Workload::Trials => clients.spawn(traffic::write(context, client, choice)),
         };
     }
@@ -193,6 +197,9 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
     }
     if context.workload == Workload::Quotas {
         quotas::start(context, &mut clients)?;
+    }
+    if context.workload == Workload::Capacity {
+        capacity::start(context, &mut clients);
     }
     if context.workload == Workload::Cache {
         cache::start(context, &mut clients);

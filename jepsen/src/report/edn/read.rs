@@ -340,6 +340,7 @@ pub(crate) fn test(map: &Edn) -> Result<Test, Error> {
         Workload::Cache,
         Workload::Deploys,
         Workload::Quotas,
+        Workload::Capacity,
         Workload::Trials,
     ];
     let requested = keyword(map, "workload")?;

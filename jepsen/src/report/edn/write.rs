@@ -311,6 +311,7 @@ pub(crate) fn workload_name(workload: Workload) -> &'static str {
         Workload::Cache => "cache",
         Workload::Deploys => "deploys",
         Workload::Quotas => "quotas",
+        Workload::Capacity => "capacity",
         Workload::Trials => "trials",
     }
 }
