@@ -5,6 +5,7 @@
 # With HTTP2=1, the client is h2load. With WRITES=1, it counts all threads of the node for one write of a route.
 # With RECORDED=COUNT, it fails if the result is over 3% higher. PROFILE=DIRECTORY keeps the files for callgrind_annotate.
 # RATE=N sends N requests per second. Timers and samples then add the same share on a slow machine as on a fast one.
+# With CAPACITY=JSON, the service has this `capacity`.
 # With NOT_FOUND=1, no route matches the requests.
 # With TRIAL=1, a trial of the route runs in its last step, so that half of the requests get the change.
 # POLICY=gzip compresses 20 KB of JSON, and POLICY=cache measures a hit of 1 KiB. The PROGRAM `haproxy` measures HAProxy, without a policy or with gzip.
@@ -53,6 +54,10 @@ start_raftgate() {
     "$1" --server 127.0.0.1:18581 --timeout 30s route set all --to 127.0.0.1:18570 ${NOT_FOUND:+--host other.test} --wait >/dev/null
     if [ -n "${BALANCING-}" ]; then
         echo "{kind: Service, name: all, spec: {loadBalancing: $BALANCING, endpoints: [$(printf '"127.0.2.%s:18570",' {1..100})]}}" |
+            "$1" --server 127.0.0.1:18581 --timeout 30s apply -f - --wait >/dev/null
+    fi
+    if [ -n "${CAPACITY-}" ]; then
+        echo "{kind: Service, name: all, spec: {capacity: $CAPACITY, endpoints: ['127.0.0.1:18570']}}" |
             "$1" --server 127.0.0.1:18581 --timeout 30s apply -f - --wait >/dev/null
     fi
     if [ -n "${POLICY-}" ]; then

@@ -164,39 +164,41 @@ class Nginx(Proxy):
         return [self.program, "-p", self.directory, "-c", self.write("nginx.conf", config)]
 
 
+def envoy_extension(kind: str, **fields: object) -> dict[str, object]:
+    return {"name": kind, "typed_config": {"@type": f"type.googleapis.com/envoy.{kind}", **fields}}
+
+
+def envoy_address(port: int) -> dict[str, object]:
+    return {"address": {"socket_address": {"address": "127.0.0.1", "port_value": port}}}
+
+
 class Envoy(Proxy):
     program = "envoy"
     has_tls = True
     to_http2 = True
 
     def configure(self) -> Command:
-        def extension(kind: str, **fields: object) -> dict[str, object]:
-            return {"name": kind, "typed_config": {"@type": f"type.googleapis.com/envoy.{kind}", **fields}}
-
-        def address(port: int) -> dict[str, object]:
-            return {"address": {"socket_address": {"address": "127.0.0.1", "port_value": port}}}
-
-        action = {"action": extension("config.route.v3.Route", match={"prefix": "/"}, route={"cluster": "backend"})}
+        action = {"action": envoy_extension("config.route.v3.Route", match={"prefix": "/"}, route={"cluster": "backend"})}
         tree = {
-            "input": extension("type.matcher.v3.HttpRequestHeaderMatchInput", header_name=":path"),
+            "input": envoy_extension("type.matcher.v3.HttpRequestHeaderMatchInput", header_name=":path"),
             "prefix_match_map": {"map": dict.fromkeys(self.prefixes, action)},
         }
-        manager = extension(
+        manager = envoy_extension(
             "extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
             stat_prefix="gateway",
             use_remote_address=True,
             route_config={"virtual_hosts": [{"name": "all", "domains": ["*"], "matcher": {"matcher_tree": tree}}]},
-            http_filters=[extension("extensions.filters.http.router.v3.Router", suppress_envoy_headers=True, dynamic_stats=False)],
+            http_filters=[envoy_extension("extensions.filters.http.router.v3.Router", suppress_envoy_headers=True, dynamic_stats=False)],
         )
-        endpoints = {"cluster_name": "backend", "endpoints": [{"lb_endpoints": [{"endpoint": address(self.backend)}]}]}
+        endpoints = {"cluster_name": "backend", "endpoints": [{"lb_endpoints": [{"endpoint": envoy_address(self.backend)}]}]}
         certificates = [{"certificate_chain": {"filename": f"../{key}.crt"}, "private_key": {"filename": f"../{key}.crt.key"}} for key in KEYS]
         context = {"tls_certificates": certificates, "alpn_protocols": ["h2", "http/1.1"]}
-        tls = extension("extensions.transport_sockets.tls.v3.DownstreamTlsContext", common_tls_context=context)
+        tls = envoy_extension("extensions.transport_sockets.tls.v3.DownstreamTlsContext", common_tls_context=context)
         protocol: dict[str, object] = {"http2_protocol_options": {}} if self.is_http2 else {}
         resources = {
             "listeners": [
-                {**address(self.port), "filter_chains": [{"filters": [manager]}]},
-                {**address(self.tls_port), "filter_chains": [{"filters": [manager], "transport_socket": tls}]},
+                {**envoy_address(self.port), "filter_chains": [{"filters": [manager]}]},
+                {**envoy_address(self.tls_port), "filter_chains": [{"filters": [manager], "transport_socket": tls}]},
             ],
             "clusters": [{"name": "backend", "load_assignment": endpoints, **protocol}],
         }

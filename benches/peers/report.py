@@ -38,19 +38,24 @@ def relative(figures: Figures, names: list[str]) -> str:
 
 
 def chart(figures: Figures, names: list[str], own: list[str]) -> str:
-    """Draws one panel of bars per case, each to its own scale."""
     titles = [CASES[key].title for key in ("browser", "grpc", "get", "routes") if CASES[key].title in figures]
-    panel_height = 44 + 22 * len(names)
-    parts = ['<text x="16" y="26" font-size="15" font-weight="600">CPU time per request in µs; shorter is better</text>']
-    for index, title in enumerate(titles):
+    medians = {title: {name: median(figures[title][name]) for name in names if name in figures[title]} for title in titles}
+    return bars("CPU time per request in µs; shorter is better", medians, own)
+
+
+def bars(heading: str, panels: dict[str, dict[str, float]], own: list[str], scale: float | None = None) -> str:
+    """Draws one panel of bars per case. Without a `scale`, each panel's longest bar has the full width."""
+    panel_height = 44 + 22 * max(map(len, panels.values()))
+    indent = max(70, *(7 * len(name) for values in panels.values() for name in values))
+    parts = [f'<text x="16" y="26" font-size="15" font-weight="600">{heading}</text>']
+    for index, (title, values) in enumerate(panels.items()):
         left, top = 16 + 400 * (index % 2), 60 + panel_height * (index // 2)
-        medians = {name: median(figures[title][name]) for name in names if name in figures[title]}
         parts.append(f'<text x="{left}" y="{top}" font-weight="600">{title}</text>')
-        for line, name in enumerate(sorted(medians, key=medians.__getitem__), 1):
-            y, width = top + 22 * line, round(260 * medians[name] / max(medians.values()))
+        for line, name in enumerate(sorted(values, key=values.__getitem__), 1):
+            y, width = top + 22 * line, round((330 - indent) * values[name] / (scale or max(values.values())))
             parts.append(f'<text x="{left}" y="{y}">{name}</text>')
-            parts.append(f'<rect x="{left + 70}" y="{y - 12}" width="{width}" height="15" rx="2" fill="{"#2457c5" if name in own else "#a9b1bd"}"/>')
-            parts.append(f'<text x="{left + 76 + width}" y="{y}">{medians[name]:.0f}</text>')
-    height = 36 + panel_height * ((len(titles) + 1) // 2)
+            parts.append(f'<rect x="{left + indent}" y="{y - 12}" width="{width}" height="15" rx="2" fill="{"#2457c5" if name in own else "#a9b1bd"}"/>')
+            parts.append(f'<text x="{left + indent + 6 + width}" y="{y}">{values[name]:.0f}</text>')
+    height = 36 + panel_height * ((len(panels) + 1) // 2)
     start = f'<svg xmlns="http://www.w3.org/2000/svg" width="816" height="{height}" font-family="sans-serif" font-size="13" fill="#1b2029">'
     return "\n".join([start, '<rect width="100%" height="100%" fill="#fff"/>', *parts, "</svg>\n"])
