@@ -404,3 +404,23 @@ async fn a_team_drains_and_probes_only_what_is_its_own() {
     cluster.says(&command, 1, &["files.sockets"]).await;
     assert!(listener.accept().is_err());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_switch_is_undone_although_the_balancing_avoids_its_failing_endpoint() {
+    let cluster = Cluster::start_single("").await;
+    let [old, good, bad] = [App::start().await, App::start().await, App::start().await];
+    bad.state.status.store(500, SeqCst);
+    cluster.shop(&[&old], json!({})).await;
+    let deploy = format!("deploy shop --to {} --to {}", good.address, bad.address);
+    let traffic = async {
+        loop {
+            cluster.send(0, "/page").await.unwrap();
+        }
+    };
+    tokio::select! {
+        _ = cluster.says(&deploy, 4, &["harm:"]) => {}
+        () = traffic => {}
+    }
+    let service = cluster.get(0, "/v1/services/shop").await.unwrap();
+    assert_eq!(service["spec"]["endpoints"][0]["address"], old.address);
+}

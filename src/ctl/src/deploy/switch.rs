@@ -27,6 +27,9 @@ use crate::output::node_warning::in_flags;
 use crate::output::print::{BAD, note, styled};
 use anyhow::bail;
 
+/// The number of requests from which an endpoint is judged by itself. A failing one gets about one in each second.
+const REQUESTS_MIN: u64 = 4;
+
 /// Switches the endpoints. The writes of `client` wait until the new ones are ready.
 pub(super) async fn run(
     client: &Client,
@@ -131,7 +134,7 @@ async fn judge(
 }
 
 /// Returns the reason if the new endpoints have stopped working in a way that no verdict shows: requests wait instead
-/// of failing, or there are none.
+/// of failing, the balancing sends them elsewhere, or there are none.
 async fn sudden_failure(
     client: &Client,
     arguments: &DeployArguments,
@@ -150,6 +153,11 @@ async fn sudden_failure(
             "requests wait, because the service has no usable endpoint".to_owned(),
         ));
     }
+    let all = views.iter().flat_map(|view| &view.endpoints);
+    let counts = all.map(|it| (it.health.address.as_str(), (it.failures, it.requests)));
+    if let Some(reason) = lone_failure(counts, new).filter(|_| verdict.requests > 0) {
+        return Ok(Some(printable(&reason)));
+    }
     // Under load, a probe could time out behind other requests, whose success says more.
     if verdict.requests > 0 || new.is_empty() {
         return Ok(None);
@@ -160,6 +168,32 @@ async fn sudden_failure(
         .obstacles()
         .first()
         .map(|obstacle| printable(obstacle)))
+}
+
+/// Describes a `new` address that fails almost all of its requests, while another does not. Each of the `counts` has
+/// an address's failures and requests on one node.
+fn lone_failure<'a>(
+    counts: impl Iterator<Item = (&'a str, (u64, u64))>,
+    new: &[String],
+) -> Option<String> {
+    let sums = counts
+        .into_grouping_map()
+        .reduce(|sum, _, own| (sum.0 + own.0, sum.1 + own.1));
+    let judged = sums
+        .into_iter()
+        .filter(|(_, (_, requests))| *requests >= REQUESTS_MIN);
+    let (broken, others): (Vec<_>, Vec<_>) =
+        judged.partition(|(_, (failures, requests))| 10 * failures >= 9 * requests);
+    let has_working = others
+        .iter()
+        .any(|(_, (failures, requests))| 2 * failures < *requests);
+    let of_new = broken
+        .into_iter()
+        .filter(|(address, _)| new.iter().any(|new| new == address));
+    let (address, (failures, requests)) = of_new.min().filter(|_| has_working)?;
+    Some(format!(
+        "{address} has failed {failures} of {requests} requests"
+    ))
 }
 
 fn addresses(spec: &Value) -> BTreeSet<String> {
@@ -189,4 +223,30 @@ async fn switchable(client: &Client, service: &str) -> anyhow::Result<Resource> 
          `raftgate apply -f FILE --ready --undo-on-harm --drain`"
     );
     Ok(stored)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_endpoint_that_fails_next_to_a_working_one_is_harm() {
+        let judge = |counts: &[(&str, (u64, u64))]| {
+            lone_failure(counts.iter().copied(), &["new".to_owned()])
+        };
+        let hidden = judge(&[("new", (2, 2)), ("kept", (0, 9000)), ("new", (3, 3))]);
+        assert_eq!(hidden.as_deref(), Some("new has failed 5 of 5 requests"));
+        for [new, kept] in [
+            [(3, 3), (0, 90)],
+            [(8, 10), (0, 90)],
+            [(9, 9), (8, 10)],
+            [(0, 90), (9, 9)],
+        ] {
+            assert_eq!(
+                judge(&[("new", new), ("kept", kept)]),
+                None,
+                "{new:?}, {kept:?}"
+            );
+        }
+    }
 }

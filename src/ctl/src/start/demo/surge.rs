@@ -84,7 +84,9 @@ impl Surge {
 
     async fn run(&self, screen: &Screen) -> anyhow::Result<()> {
         self.publish().await.context("cannot create the service")?;
-        screen.say(format!("\nsurge: the service kitchen serves {CAPACITY} requests per second, and gets three times as many"));
+        screen.say(format!(
+            "\nsurge: the service kitchen serves {CAPACITY} requests per second, and gets three times as many"
+        ));
         // The backend may still be working for the clients of the previous surge.
         drop(self.workers.acquire_many(WORKERS).await?);
         self.send(CAPACITY / 2, 3).await?;
