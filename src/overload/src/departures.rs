@@ -14,6 +14,8 @@ const MEMORY: f64 = 15.0 / 16.0;
 /// The shares of leaving clients at which the order is reversed, and at which it is restored.
 const REVERSED_FROM: f64 = 0.1;
 const RESTORED_BELOW: f64 = 0.04;
+/// The share below which a past overload costs no further work.
+const FORGOTTEN_BELOW: f64 = 1e-4;
 /// The weight of a request that the gateway sheds. It has wasted none of the backend's time.
 const SHED_WEIGHT: f64 = 0.2;
 
@@ -27,16 +29,29 @@ pub(crate) struct Departures {
 }
 
 impl Departures {
+    #[inline]
     pub(crate) fn note(&mut self, events: &PlaceProgress) {
+        if self.leaving > 0.0 || events.left_queue | events.left_backend | events.shed != 0 {
+            self.average(events);
+        }
+    }
+
+    fn average(&mut self, events: &PlaceProgress) {
         let left = f64::from(events.left_queue) + f64::from(events.left_backend);
         let count = left + f64::from(events.shed) + f64::from(events.admitted);
-        if count > 0.0 && (self.leaving > 0.0 || count > f64::from(events.admitted)) {
+        if count > 0.0 {
             let share = (left + SHED_WEIGHT * f64::from(events.shed)) / count;
-            self.leaving = share + (self.leaving - share) * MEMORY.powf(count);
+            let leaving = share + (self.leaving - share) * MEMORY.powf(count);
+            self.leaving = if leaving < FORGOTTEN_BELOW {
+                0.0
+            } else {
+                leaving
+            };
         }
     }
 
     /// Records whether requests are waiting, and returns true if the newest goes first.
+    #[inline]
     pub(crate) fn update(&mut self, has_waiting: bool, now: Instant) -> bool {
         self.standing_since = has_waiting.then(|| self.standing_since.unwrap_or(now));
         let has_stood = self

@@ -3,7 +3,7 @@
 //! A place has two parts. It counts for the cluster's limit while the backend works on the request, and for the
 //! node's own `limits` until the response has ended.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use itertools::Itertools as _;
 use raftgate_base::pb::peer::{PlaceDemand, PlaceGrant, PlaceProgress, PlaceReport};
@@ -75,8 +75,8 @@ pub(crate) enum Exit {
     Left,
     /// The gateway has refused the request.
     Shed,
-    /// The backend has finished after this time.
-    Completed(Duration),
+    /// The backend has finished the request that it has had since this time.
+    Completed(Instant),
     /// The request says nothing about the backend.
     Unused,
 }
@@ -117,6 +117,8 @@ pub(crate) struct Gate<T> {
     lanes: Vec<LaneState<T>>,
     /// The requests that count for the cluster's limit.
     open: u32,
+    /// The requests that wait for a place.
+    waiting: u32,
     last_number: u64,
     departures: Departures,
     /// The time since which requests have waited without any of them getting a place.
@@ -137,6 +139,7 @@ impl<T> Gate<T> {
             lease,
             lanes: Vec::new(),
             open: 0,
+            waiting: 0,
             last_number: 0,
             departures: Departures::default(),
             stalled_since: now,
@@ -148,20 +151,21 @@ impl<T> Gate<T> {
         }
     }
 
+    #[inline]
     fn lane(&mut self, lane: Lane) -> &mut LaneState<T> {
-        let index = self
-            .lanes
-            .iter()
-            .position(|state| state.lane == lane)
-            .unwrap_or_else(|| {
-                self.lanes.push(LaneState {
-                    lane,
-                    queue: Queue::new(),
-                    held: 0,
-                });
-                self.lanes.len() - 1
-            });
+        let index = self.lanes.iter().position(|state| state.lane == lane);
+        let index = index.unwrap_or_else(|| self.add_lane(lane));
         &mut self.lanes[index]
+    }
+
+    #[cold]
+    fn add_lane(&mut self, lane: Lane) -> usize {
+        self.lanes.push(LaneState {
+            lane,
+            queue: Queue::new(),
+            held: 0,
+        });
+        self.lanes.len() - 1
     }
 
     /// Returns the lanes whose requests wait for a place.
@@ -171,8 +175,9 @@ impl<T> Gate<T> {
             .filter(|state| state.lane != Lane::Blocked)
     }
 
-    fn waiting(&self) -> u32 {
-        self.competing().map(|state| state.queue.len() as u32).sum()
+    #[inline]
+    pub(crate) fn waiting(&self) -> u32 {
+        self.waiting
     }
 
     fn held(&self) -> u32 {
@@ -230,7 +235,7 @@ impl<T> Gate<T> {
         let mut event = PlaceProgress::default();
         count(&mut event);
         self.departures.note(&event);
-        let waiting = self.waiting();
+        let waiting = self.waiting;
         self.departures.update(waiting > 0, now);
         let Some(limit) = self
             .settings
@@ -255,7 +260,7 @@ impl<T> Gate<T> {
         let own = self.lane(lane).queue.len() as u32;
         self.settings
             .waiting_max
-            .is_some_and(|max| self.waiting() >= max || (lane != Lane::Owner && own >= max / 2))
+            .is_some_and(|max| self.waiting >= max || (lane != Lane::Owner && own >= max / 2))
     }
 
     /// Lets a request wait. Its age counts from `arrived`.
@@ -266,7 +271,7 @@ impl<T> Gate<T> {
         value: T,
         now: Instant,
     ) -> Ticket {
-        if self.waiting() == 0 {
+        if self.waiting == 0 {
             self.stalled_since = now;
         }
         self.last_number += 1;
@@ -274,6 +279,7 @@ impl<T> Gate<T> {
         self.lane(applicant.lane)
             .queue
             .push(applicant.key(), age, value);
+        self.waiting += u32::from(applicant.lane != Lane::Blocked);
         self.note(|_| (), now);
         Ticket { applicant, age }
     }
@@ -290,6 +296,7 @@ impl<T> Gate<T> {
             .queue
             .remove(applicant.key(), age)?;
         if applicant.lane != Lane::Blocked {
+            self.waiting -= 1;
             self.note_wait(self.seconds_since(age, now));
             self.note_refusal(exit, now);
         }
@@ -310,7 +317,7 @@ impl<T> Gate<T> {
             .lease
             .grant(now)
             .is_some_and(|grant| grant.is_newest_first);
-        self.departures.update(self.waiting() > 0, now) || is_announced
+        self.departures.update(self.waiting > 0, now) || is_announced
     }
 
     /// Removes the request that loses its seat to `applicant`, if the queue is full and any deserves it less.
@@ -331,15 +338,23 @@ impl<T> Gate<T> {
         let queue = &mut self.lane(lane).queue;
         queue.set_newest_first(is_newest_first);
         let value = queue.displace((priority, caller))?;
+        self.waiting -= u32::from(lane != Lane::Blocked);
         self.note_refusal(Exit::Shed, now);
         Some(value)
     }
 
     /// Gives a place to the next waiting request, if there is a place.
+    #[inline]
     pub(crate) fn next(&mut self, now: Instant) -> Option<T> {
-        if self.waiting() == 0 {
-            return None;
+        if self.waiting == 0 {
+            None
+        } else {
+            self.admit_first(now)
         }
+    }
+
+    #[inline(never)]
+    fn admit_first(&mut self, now: Instant) -> Option<T> {
         let is_newest_first = self.is_newest_first(now);
         for state in self
             .lanes
@@ -354,6 +369,7 @@ impl<T> Gate<T> {
         let firsts = free.filter_map(|state| Some((state.queue.first()?, state.lane)));
         let (_, lane) = firsts.min_by_key(|(rank, _)| *rank)?;
         let ((priority, caller), age, value) = self.lane(lane).queue.pop()?;
+        self.waiting -= 1;
         let wait_seconds = self.seconds_since(age, now);
         self.admit(
             Applicant {
@@ -398,8 +414,8 @@ impl<T> Gate<T> {
         self.lease.note_use(now);
         let is_learned = self.settings.limit == Some(Limit::Learned);
         let count = |events: &mut PlaceProgress| match exit {
-            Exit::Completed(time) if is_learned => {
-                let seconds = time.as_secs_f64().max(1e-5);
+            Exit::Completed(since) if is_learned => {
+                let seconds = now.saturating_duration_since(since).as_secs_f64().max(1e-5);
                 events.completed += 1;
                 events.seconds += seconds;
                 events.log_seconds += seconds.ln();
@@ -439,14 +455,14 @@ impl<T> Gate<T> {
                 .limit
                 .and_then(|limit| self.lease.total(limit, now)),
             open: self.open,
-            waiting: self.waiting(),
+            waiting: self.waiting,
             wait_seconds: self.wait_seconds,
         }
     }
 
     /// Applies a message of the arbiter.
     pub(crate) fn apply(&mut self, grant: PlaceGrant, now: Instant) {
-        let has_changed = (self.open, self.waiting()) != self.reported;
+        let has_changed = (self.open, self.waiting) != self.reported;
         let is_wanted = grant.is_wanted;
         self.is_urgent |= self.lease.apply(grant, now) || (is_wanted && has_changed);
     }
@@ -458,7 +474,7 @@ impl<T> Gate<T> {
             .settings
             .limit
             .filter(|limit| self.lease.is_shared(*limit))?;
-        let waiting = self.waiting();
+        let waiting = self.waiting;
         let has_news = self.progress != PlaceProgress::default();
         let is_sampled =
             limit == Limit::Learned && has_news && (self.lease.members > 1 || self.peak >= BUSY);

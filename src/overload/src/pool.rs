@@ -91,6 +91,7 @@ impl Pool {
         result
     }
 
+    #[inline]
     fn settle(self: &Arc<Self>, mut gate: MutexGuard<'_, Gate<Parked>>, now: Instant) {
         admit_waiting(&mut gate, now);
         let is_urgent = gate.is_urgent
@@ -365,6 +366,7 @@ impl Pool {
     }
 }
 
+#[inline]
 fn admit_waiting(gate: &mut Gate<Parked>, now: Instant) {
     while let Some(parked) = gate.next(now) {
         parked.admit();
@@ -467,9 +469,8 @@ impl Place {
 
     fn finish_in(&self, gate: &mut Gate<Parked>, now: Instant) {
         if !self.is_finished.swap(true, Ordering::Relaxed) {
-            let time = now.saturating_duration_since(self.since);
             let exit = if self.is_used.load(Ordering::Relaxed) {
-                Exit::Completed(time)
+                Exit::Completed(self.since)
             } else {
                 Exit::Unused
             };
@@ -489,9 +490,12 @@ impl Eq for Place {}
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.pool.change(|gate, now| {
-            self.finish_in(gate, now);
-            gate.release(self.applicant.lane);
-        });
+        let mut gate = self.pool.gate.lock();
+        gate.release(self.applicant.lane);
+        if !*self.is_finished.get_mut() || gate.waiting() > 0 {
+            let now = time::now();
+            self.finish_in(&mut gate, now);
+            self.pool.settle(gate, now);
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! then the one that was served least often lately, and then the oldest or the newest request. The second rule
 //! matters if a node has few places, because all callers then have none at the moment of the choice.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raftgate_model::spec::Priority;
@@ -33,7 +34,6 @@ pub(crate) type Crowding = (Priority, usize, u64);
 
 #[derive(Debug)]
 struct Caller<T> {
-    open: u32,
     waiting: BTreeMap<Age, T>,
     /// The caller's entries in the queue's two sets, if it has waiting requests.
     listed: Option<(Rank, Crowding)>,
@@ -42,6 +42,9 @@ struct Caller<T> {
 /// The open and the waiting requests of all callers.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
+    /// The number of each caller's requests at the backend.
+    open: Map<CallerKey, u32>,
+    /// The callers with waiting requests.
     callers: Map<CallerKey, Caller<T>>,
     order: BTreeSet<Rank>,
     crowd: BTreeSet<Crowding>,
@@ -53,6 +56,7 @@ pub(crate) struct Queue<T> {
 impl<T> Queue<T> {
     pub(crate) fn new() -> Queue<T> {
         Queue {
+            open: Map::default(),
             callers: Map::default(),
             order: BTreeSet::new(),
             crowd: BTreeSet::new(),
@@ -70,7 +74,6 @@ impl<T> Queue<T> {
     /// Applies `change` to a caller, and updates its position.
     fn change<R>(&mut self, key: CallerKey, change: impl FnOnce(&mut Caller<T>) -> R) -> R {
         let new = || Caller {
-            open: 0,
             waiting: BTreeMap::new(),
             listed: None,
         };
@@ -95,7 +98,7 @@ impl<T> Queue<T> {
             let recent = self.recent.iter().filter(|served| **served == key).count();
             let rank = Rank {
                 priority,
-                open: caller.open,
+                open: self.open.get(&key).copied().unwrap_or(0),
                 recent,
                 age,
                 caller: hash,
@@ -104,20 +107,35 @@ impl<T> Queue<T> {
             self.order.insert(rank);
             self.crowd.insert(crowding);
             caller.listed = Some((rank, crowding));
-        } else if caller.open == 0 {
+        } else {
             self.callers.remove(&key);
         }
         result
     }
 
     /// Counts a request at the backend.
+    #[inline]
     pub(crate) fn open(&mut self, key: CallerKey) {
-        self.change(key, |caller| caller.open += 1);
+        *self.open.entry(key).or_default() += 1;
+        self.reorder(key);
     }
 
     /// Ends a request at the backend.
+    #[inline]
     pub(crate) fn close(&mut self, key: CallerKey) {
-        self.change(key, |caller| caller.open = caller.open.saturating_sub(1));
+        match self.open.entry(key) {
+            Entry::Occupied(mut open) if *open.get() > 1 => *open.get_mut() -= 1,
+            Entry::Occupied(open) => drop(open.remove()),
+            Entry::Vacant(_) => {}
+        }
+        self.reorder(key);
+    }
+
+    #[inline]
+    fn reorder(&mut self, key: CallerKey) {
+        if self.length > 0 {
+            self.change(key, |_| ());
+        }
     }
 
     pub(crate) fn push(&mut self, key: CallerKey, age: Age, value: T) {
@@ -141,7 +159,7 @@ impl<T> Queue<T> {
         if self.recent.len() > RECENT_MAX
             && let Some(forgotten) = self.recent.pop_back()
         {
-            self.change(forgotten, |_| ());
+            self.reorder(forgotten);
         }
         let is_newest_first = self.is_newest_first;
         let (age, value) = self.change(key, |caller| {
@@ -209,9 +227,12 @@ impl<T> Queue<T> {
 
     /// Returns the sum of each caller's open and waiting requests.
     pub(crate) fn demands(&self) -> impl Iterator<Item = (CallerKey, u32)> {
-        self.callers
-            .iter()
-            .map(|(key, caller)| (*key, caller.open + caller.waiting.len() as u32))
+        let only_waiting = self
+            .callers
+            .keys()
+            .filter(|key| !self.open.contains_key(key));
+        let all = self.open.iter().chain(only_waiting.map(|key| (key, &0)));
+        all.map(|(key, open)| (*key, open + self.waiting_of(*key) as u32))
     }
 
     /// Returns the age of the newest waiting request.
@@ -278,6 +299,6 @@ mod tests {
         queue.open(key);
         queue.close(key);
         assert_eq!(queue.remove((High, 7), (0, 0)), None);
-        assert!(queue.callers.is_empty());
+        assert!(queue.callers.is_empty() && queue.open.is_empty());
     }
 }

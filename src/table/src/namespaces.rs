@@ -28,10 +28,15 @@ impl Namespaces {
         }
     }
 
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns the prefix and the team of the namespace that a resource belongs to.
     #[inline]
     pub(super) fn of(&self, name: &Name) -> Option<(&str, &Name)> {
-        if self.0.is_empty() {
+        if self.is_empty() {
             return None;
         }
         let mut earlier = self

@@ -112,7 +112,15 @@ impl Snapshot {
     }
 
     /// Returns the account of the team that owns `route`, if it does not also own `service`.
+    #[inline]
     pub fn foreign_team(&self, route: &Name, service: &Name) -> Option<&Name> {
+        if self.teams.all.is_empty() && self.policies.namespaces.is_empty() {
+            return None;
+        }
+        self.find_foreign_team(route, service)
+    }
+
+    fn find_foreign_team(&self, route: &Name, service: &Name) -> Option<&Name> {
         let mut owners = self.teams.owners(route);
         // Other roles count only without an editor, as after an admin has demoted the team.
         let has_editor = owners.clone().any(|team| team.is_editor);

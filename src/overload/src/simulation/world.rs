@@ -460,7 +460,7 @@ impl World {
         let gate = &mut self.nodes[node].gate;
         gate.finish(
             applicant,
-            Exit::Completed(Duration::from_secs_f64(self.now - sent_at)),
+            Exit::Completed(now - Duration::from_secs_f64(self.now - sent_at)),
             now,
         );
         gate.release(Lane::Owner);

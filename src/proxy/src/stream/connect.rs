@@ -105,10 +105,11 @@ pub(super) async fn admit_client(
         .take_place(&waiter)
         .await
         .map_err(|_| Ending::Limited)?;
-    let claims = Claims {
+    let mut claims = Claims {
         of_service: place.map(Arc::new),
-        of_caller: passed.places,
+        of_caller: None,
     };
+    claims.add_of_caller(passed.places);
     Ok(AdmittedStream {
         matched,
         service,

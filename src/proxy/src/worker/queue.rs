@@ -118,9 +118,7 @@ impl Worker {
             .snapshot
             .foreign_team(&matched.rule.route, &service.id.name);
         Applicant {
-            caller: standing
-                .caller
-                .unwrap_or_else(|| self.checks.hash_address(waiter.client)),
+            caller: standing.caller_or(waiter.client),
             priority: standing.priority,
             lane: team.map_or(Lane::Owner, |team| {
                 Lane::Team(stable_hash(team.as_str().as_bytes()))

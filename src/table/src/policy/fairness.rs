@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftgate_model::Name;
 use raftgate_model::spec::{Concurrency, Priority};
 
-use super::rate_limits::{described, of_groups, write, write_address, write_part};
+use super::rate_limits::{described, of_groups, write, write_part};
 use super::{AuthService, Caller, Checks, Confinement, Evaluation, Reason, StepOutcome};
 use crate::{AttachedPolicy, Attachment, Matched, Policy};
 
@@ -23,14 +23,20 @@ pub struct Standing {
     pub priority: Priority,
 }
 
-impl Checks {
-    /// Returns the hash of a caller that has only an address. It is the same on all nodes.
-    pub fn hash_address(&self, address: IpAddr) -> u64 {
-        let mut key = self.limits.hasher();
-        write_address(&mut key, Some(address));
-        key.finish()
+impl Standing {
+    /// Returns the number that stands for the caller on all nodes. It is never 0.
+    #[inline]
+    pub fn caller_or(self, client: IpAddr) -> u64 {
+        let of_address = || match client {
+            IpAddr::V4(address) => address.to_bits().into(),
+            // An IPv6 client usually controls its whole /64.
+            IpAddr::V6(address) => (address.to_bits() >> 64) as u64,
+        };
+        self.caller.unwrap_or_else(of_address).max(1)
     }
+}
 
+impl Checks {
     fn hash_caller(&self, caller: &Caller) -> Option<u64> {
         let mut key = self.limits.hasher();
         if let Some(consumer) = &caller.consumer {

@@ -271,7 +271,7 @@ pub(super) fn write_part(key: &mut KeyHasher, kind: u8, value: &[u8]) {
     key.write(value);
 }
 
-pub(super) fn write_address(key: &mut KeyHasher, address: Option<IpAddr>) {
+fn write_address(key: &mut KeyHasher, address: Option<IpAddr>) {
     match address {
         Some(IpAddr::V4(address)) => write_part(key, b'a', &address.octets()),
         // An IPv6 client usually controls its whole /64.

@@ -53,7 +53,7 @@ impl Connection {
         request: Box<Request<RequestBody>>,
         inform: impl FnMut(Response<()>),
     ) -> impl Future<Output = Result<Response<UpstreamBody>, SendError>> {
-        self.send_for(Weak::new(), None, endpoint, request, inform)
+        self.send_for(Weak::new(), Claims::default(), endpoint, request, inform)
     }
 
     /// Like [`Connection::send`], but keeps a connection that is logged in for `client`. If the future is dropped, an
@@ -61,7 +61,7 @@ impl Connection {
     pub fn send_for(
         self,
         client: Weak<Logins>,
-        claims: Option<Claims>,
+        claims: Claims,
         endpoint: &Rc<Endpoint>,
         request: Box<Request<RequestBody>>,
         inform: impl FnMut(Response<()>),
@@ -76,7 +76,7 @@ impl Connection {
                     });
                 }
                 connection.begin(request);
-                let claims = claims.map(|claims| Box::new((claims, Rc::clone(endpoint))));
+                let claims = (!claims.is_empty()).then(|| (claims, Rc::clone(endpoint)));
                 Either::Left(http1_response(
                     Awaiting {
                         connection: Some(connection),

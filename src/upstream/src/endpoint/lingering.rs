@@ -24,14 +24,29 @@ pub struct Claims {
     /// The place at the service.
     pub of_service: Option<Arc<Place>>,
     /// The places of the policies' `concurrency`.
-    pub of_caller: Vec<Arc<Place>>,
+    pub of_caller: Option<Arc<Vec<Arc<Place>>>>,
+}
+
+impl Claims {
+    /// Returns true if the request has no place.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.of_service.is_none() && self.of_caller.is_none()
+    }
+
+    /// Adds places of the policies' `concurrency`.
+    pub fn add_of_caller(&mut self, places: Vec<Arc<Place>>) {
+        if !places.is_empty() {
+            Arc::make_mut(self.of_caller.get_or_insert_default()).extend(places);
+        }
+    }
 }
 
 /// A connection that awaits a response. If it is dropped meanwhile, it lingers with its claims.
 #[derive(Debug)]
 pub(super) struct Awaiting {
     pub(super) connection: Option<Box<Http1>>,
-    pub(super) claims: Option<Box<(Claims, Rc<Endpoint>)>>,
+    pub(super) claims: Option<(Claims, Rc<Endpoint>)>,
 }
 
 impl Drop for Awaiting {
@@ -67,7 +82,7 @@ impl Awaiting {
             .connection
             .take()
             .filter(|connection| !connection.is_unsent())?;
-        let (claims, endpoint) = *self.claims.take()?;
+        let (claims, endpoint) = self.claims.take()?;
         let in_flight = InFlight::new(&endpoint);
         spawn_local(async move {
             let has_responded = timeout(TIMEOUT, connection.half_close()).await == Ok(true);

@@ -67,7 +67,7 @@ impl ExchangeRecord {
 
     /// Keeps the places of the policies' `concurrency` until the exchange ends.
     pub(crate) fn keep_caller_places(&mut self, places: Vec<Arc<Place>>) {
-        self.held().claims.of_caller.extend(places);
+        self.held().claims.add_of_caller(places);
     }
 
     pub(crate) fn set_standing(&mut self, standing: Standing) {
@@ -83,18 +83,18 @@ impl ExchangeRecord {
 
     /// Returns the places that must outlast the client, because they stand for the backend's work.
     #[inline]
-    pub(crate) fn claims(&self) -> Option<Claims> {
-        let claims = &self.held.as_ref()?.claims;
-        let of_service = self
+    pub(crate) fn claims(&self) -> Claims {
+        let Some(Held { claims, .. }) = self.held.as_deref() else {
+            return Claims::default();
+        };
+        let has_capacity = self
             .service
-            .as_ref()?
-            .spec
-            .capacity()
-            .and(claims.of_service.clone());
-        (of_service.is_some() || !claims.of_caller.is_empty()).then(|| Claims {
-            of_service,
+            .as_ref()
+            .is_some_and(|service| service.spec.capacity().is_some());
+        Claims {
+            of_service: claims.of_service.as_ref().filter(|_| has_capacity).cloned(),
             of_caller: claims.of_caller.clone(),
-        })
+        }
     }
 
     /// Frees the request's worker if the backend has finished, or has sent no response.
