@@ -141,14 +141,10 @@ impl Worker {
                     && stored.endpoints() == service.endpoints()
             };
             if let Some(stored) = table.service(&service.id.name).filter(has_same_workers) {
-                return Arc::clone(self.upstreams.configured_load(&table, stored).pool());
+                return self.upstreams.pool(&table, stored);
             }
         }
-        Arc::clone(
-            self.upstreams
-                .configured_load(&matched.snapshot, service)
-                .pool(),
-        )
+        self.upstreams.pool(&matched.snapshot, service)
     }
 
     /// Gives a request a place, or queues it. The service must [have a queue](ServiceLoad::has_queue).

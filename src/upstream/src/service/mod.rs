@@ -21,6 +21,7 @@ use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_model::trial::TrialId;
 use raftgate_observe::CounterVec;
+use raftgate_overload::Pool;
 use raftgate_table::{Certificate, Service, ServiceId, Snapshot};
 
 pub use self::in_flight::InFlight;
@@ -35,6 +36,11 @@ use super::monitor::registry::EndpointRegistry;
 use super::overload::ServiceLoad;
 use super::tls::TlsClients;
 
+type Map<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
+
+/// The reference to the version keeps its address from being reused.
+type PoolOfVersion = (Arc<Service>, Arc<Pool>);
+
 /// The name of a service, and the trial if it is a trial's version. A service that is recreated has
 /// the same key, and so replaces its predecessor.
 pub(super) type Key = (Name, Option<TrialId>);
@@ -47,12 +53,14 @@ pub(super) fn key_of(service: &ServiceId) -> Key {
 /// All services of one worker.
 #[derive(Debug)]
 pub struct Upstreams {
-    services: RefCell<HashMap<Key, Runtime, foldhash::fast::RandomState>>,
+    services: RefCell<Map<Key, Runtime>>,
     budget: Rc<IdleBudget>,
     clients: Arc<TlsClients>,
     registry: Arc<EndpointRegistry>,
     /// The services with a capacity, limits or a breaker.
     limited: RefCell<HashSet<Key>>,
+    /// The pools of the versions that were used since the last sweep, by each version's address in memory.
+    pools: RefCell<Map<usize, PoolOfVersion>>,
     /// The value of [`HostNames::changes`](super::monitor::host_name::HostNames::changes) when the
     /// names were last applied.
     names_seen: Cell<u64>,
@@ -75,6 +83,7 @@ impl Upstreams {
             clients,
             registry,
             limited: RefCell::default(),
+            pools: RefCell::default(),
             names_seen: Cell::default(),
             connects,
             failures: RecentFailures::default(),
@@ -317,15 +326,23 @@ impl Upstreams {
         )
     }
 
-    /// Like [`Upstreams::load`], but first makes sure that the service's queue has the limits of this version.
+    /// Returns a service's pool, after making sure that it has the limits of this version.
     #[inline]
-    pub fn configured_load(&self, table: &Snapshot, service: &Arc<Service>) -> Arc<ServiceLoad> {
-        match table.client_certificate(service) {
-            Ok(certificate) => {
-                self.with_runtime(service, certificate, |runtime| Arc::clone(&runtime.load))
-            }
-            Err(_) => self.load(service),
+    pub fn pool(&self, table: &Snapshot, service: &Arc<Service>) -> Arc<Pool> {
+        let mut pools = self.pools.borrow_mut();
+        let configured = || (Arc::clone(service), self.configure_pool(table, service));
+        let (_, pool) = pools
+            .entry(Arc::as_ptr(service).addr())
+            .or_insert_with(configured);
+        Arc::clone(pool)
+    }
+
+    #[cold]
+    fn configure_pool(&self, table: &Snapshot, service: &Arc<Service>) -> Arc<Pool> {
+        if let Ok(certificate) = table.client_certificate(service) {
+            self.follow(service, certificate);
         }
+        Arc::clone(self.load(service).pool())
     }
 
     /// Applies changes to the addresses of hostnames, lets limits follow the usable endpoints, and closes idle
@@ -385,6 +402,7 @@ impl Upstreams {
     /// Forgets services that are not in `snapshot`, and closes connections that were idle for too
     /// long. Called about once per second.
     pub fn sweep(&self, snapshot: &Snapshot, now: Instant) {
+        self.pools.borrow_mut().clear();
         let mut services = self.services.borrow_mut();
         services.retain(|key, runtime| {
             // A change must begin a slow start and close the connections of former endpoints, even if no request
