@@ -230,8 +230,9 @@ fn problems(
     let table = shared.admin.live.load();
     let mut problems = cluster_problems::of_members(shared, cluster, state);
     problems.extend(resource_problems::of_routes(reports, harms, state, client));
-    problems.extend(resource_problems::of_services(shared, reports, &table));
+    // An overload ejects endpoints, so it leads the problems of its service.
     problems.extend(super::overload::problems(reports, &table));
+    problems.extend(resource_problems::of_services(shared, reports, &table));
     problems.extend(resource_problems::of_avoided(reports, &problems));
     problems.extend(judge::report::notices(harms, state, client));
     let lost = reports
