@@ -40,7 +40,12 @@ async def measure(kind: type[gateways.Gateway], program: str, case: Case, second
         gateway.complete(nodes)
         for node, port in zip(nodes, gateway.ports, strict=True):
             node.await_port(port)
-        return await Clients(case, gateway.ports).run(endpoints, seconds)
+        results = await Clients(case, gateway.ports).run(endpoints, seconds)
+    for server in servers:
+        server.close()
+    # asyncio prints an error if it cancels a connection's task that has not started yet.
+    await asyncio.sleep(0.1)
+    return results
 
 
 def main() -> None:

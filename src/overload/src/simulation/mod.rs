@@ -161,6 +161,13 @@ fn the_benchmarks_meet_their_goals() {
     check(surges(), Case::learned, |_, results| {
         results.goodput >= 0.9 && results.percentile(0.5) <= 0.35
     });
+    // These clients leave after five times a request's time, so the queue must be found early.
+    let large = surges().map(|case| Case {
+        workers: 32,
+        time: 0.4,
+        ..case
+    });
+    check(large, Case::learned, |_, results| results.goodput >= 0.85);
     let neighbours = || benchmarks().map(Case::with_neighbour);
     let is_served = |results: &Results| results.percentile(0.5) <= 0.35 && results.goodput >= 0.93;
     check(neighbours(), Case::stated, |_, results| {
