@@ -32,9 +32,14 @@ use crate::write::scoped::check_replaced;
 /// The number of endpoints that one call can probe, or name for a drain.
 const ENDPOINTS_MAX: usize = raftgate_api::DrainRequest::ENDPOINTS_MAX;
 
-/// Returns the live table, once every new request gets at least the versions of `state`.
+/// Returns the live table, once it has at least the versions of `state`. A lookup need not wait for the old process of
+/// a restart, which may keep its table for some seconds.
 async fn current_table(shared: &Shared, state: &State) -> Result<Arc<Snapshot>, Problem> {
-    let table = Versions::of(state).table(&member(shared)).await;
+    let own = Member {
+        served: shared.admin.live.published(),
+        ..member(shared)
+    };
+    let table = Versions::of(state).table(&own).await;
     table.map_err(|_| Problem::unavailable("this node does not serve the latest changes yet"))
 }
 
