@@ -204,10 +204,9 @@ async fn a_flow_keeps_its_endpoint_until_that_leaves() {
     )
     .await;
     site.write("services/echo", service(&[three, two])).await;
-    eventually("the first flow moves", || async {
-        (first.flow().await.0 != one.port()).then_some(())
-    })
-    .await;
+    // A datagram that is on its way while its flow ends gets no response.
+    site.counts("raftgate_streams_active", 1).await;
+    assert_ne!(first.flow().await.0, one.port());
     assert_eq!(second.flow().await, flow);
 
     let (status, output) = site
