@@ -95,7 +95,7 @@ spec:
                 description: 'If `false`, the consumer''s credentials are rejected. Default: `true`.'
                 type: boolean
               groups:
-                description: The groups that `access` rules and rate limits can name.
+                description: The groups that policies can name, such as in `access`, `rateLimit` and `priority`.
                 items:
                   type: string
                 maxItems: 64
