@@ -103,7 +103,23 @@ pub(super) fn of_avoided(reports: &Reports<NodeReport>, known: &[Finding]) -> Ve
             .iter()
             .flat_map(|(_, report)| &report.failing),
     );
-    let by_service = all.into_iter().chunk_by(|(service, _)| service);
+    // The failures before a repair are as outdated as the figures of the route that had them.
+    let recovering = known.iter().filter(|finding| finding.recovering);
+    let recovering = Vec::from_iter(
+        recovering.filter_map(|finding| finding.resource.as_deref()?.split_once('/')),
+    );
+    let pairs = reports
+        .received
+        .iter()
+        .flat_map(|(_, report)| &report.traffic.pairs)
+        .map(|recent| &recent.pair);
+    let repaired =
+        pairs.filter(|pair| recovering.contains(&(pair.kind.as_str(), pair.route.as_str())));
+    let repaired = BTreeSet::from_iter(repaired.map(|pair| pair.service.as_str()));
+    let current = all
+        .into_iter()
+        .filter(|(service, _)| !repaired.contains(service.as_str()));
+    let by_service = current.chunk_by(|(service, _)| service);
     let findings = by_service.into_iter().filter_map(|(service, endpoints)| {
         let cause = Cause::Service(service.to_string());
         let addresses = endpoints
