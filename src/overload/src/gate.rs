@@ -45,7 +45,7 @@ pub enum Lane {
 /// The facts that determine a request's position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Applicant {
-    /// A hash of the caller, which is the same on all nodes.
+    /// The number that stands for the caller on all nodes.
     pub caller: u64,
     /// The request's priority.
     pub priority: Priority,
