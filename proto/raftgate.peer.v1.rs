@@ -754,7 +754,7 @@ pub struct PlaceReport {
 /// The requests of one caller, or those of all further callers with one priority.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlaceDemand {
-    /// A hash of the caller, or 0 for the further callers.
+    /// The number that stands for the caller, or 0 for the further callers.
     #[prost(fixed64, tag = "1")]
     pub caller: u64,
     /// 0 is High, 1 is Normal, and 2 is Low.

@@ -173,7 +173,7 @@ families! {
     tls_handshake_failures: CounterVec = "raftgate_tls_handshake_failures_total" ["reason"];
     /// Idle HTTP/1.1 connections whose buffers were released.
     connections_rested: Counter = "raftgate_connections_rested_total";
-    /// Clients disconnected because they were slower than `body_rate_min`.
+    /// Clients disconnected because they were slower than `body_rate_min`, or kept others waiting for a `capacity`.
     slow_clients: Counter = "raftgate_slow_clients_total";
     /// HTTP/2 and HTTP/3 requests cancelled by the client before the response began.
     requests_given_up: Counter = "raftgate_requests_given_up_total";

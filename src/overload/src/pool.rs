@@ -302,6 +302,16 @@ impl Pool {
         self.gate.lock().usage(time::now())
     }
 
+    /// Returns true if requests wait for a place on this node, or on another that needs this node's places.
+    pub fn has_waiting_anywhere(&self) -> bool {
+        let gate = self.gate.lock();
+        gate.waiting() > 0
+            || gate
+                .lease
+                .grant(time::now())
+                .is_some_and(|grant| grant.is_wanted)
+    }
+
     /// Returns true if the backend's workers are all busy, as far as this node knows it.
     pub fn is_saturated(&self) -> bool {
         let is_full = self.gate.lock().lease.is_full(time::now());

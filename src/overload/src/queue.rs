@@ -14,7 +14,7 @@ use crate::Map;
 /// The number of the latest departures from the queue that count against their callers.
 const RECENT_MAX: usize = 8;
 
-/// A priority and the hash of a caller.
+/// A priority and the number that stands for a caller.
 pub(crate) type CallerKey = (Priority, u64);
 /// The time of a request's arrival in microseconds, and a number that makes the pair unique.
 pub(crate) type Age = (u64, u64);
@@ -29,7 +29,7 @@ pub(crate) struct Rank {
     caller: u64,
 }
 
-/// A priority, the number of a caller's waiting requests, and its hash. The greatest loses a request.
+/// A priority, the number of a caller's waiting requests, and the caller. The greatest loses a request.
 pub(crate) type Crowding = (Priority, usize, u64);
 
 #[derive(Debug)]

@@ -152,6 +152,8 @@ struct ExchangeState {
     has_response_started: Cell<bool>,
     /// Whether the response has waited for its source since the last chunk was queued.
     awaits_source: Cell<bool>,
+    /// The bytes of all response bodies so far.
+    response_bytes: Cell<u64>,
     /// The progress of the request body, tracked for HTTP/2 streams and for the rate check.
     progress: RefCell<Option<Rc<BodyProgress>>>,
     /// The unsent interim responses of the current exchange.
@@ -361,6 +363,9 @@ impl Downstream {
         self.note_progress();
         self.exchange.has_response_started.set(true);
         self.exchange.awaits_source.set(false);
+        self.exchange
+            .response_bytes
+            .update(|sum| sum + bytes as u64);
         if let Some(min_rate) = &self.min_rate {
             min_rate.note_response_chunk(bytes);
         }
@@ -369,6 +374,13 @@ impl Downstream {
             socket.unsent_bytes.update(|unsent| unsent + bytes as u64);
         }
         self.worker().note_buffered(bytes as u64);
+    }
+
+    /// Returns a number that grows with each byte of the current exchange's bodies.
+    pub(super) fn body_bytes(&self) -> u64 {
+        let upload = self.exchange.progress.borrow();
+        self.exchange.response_bytes.get()
+            + upload.as_ref().map_or(0, |upload| upload.total_bytes())
     }
 
     /// Records that the client has read all available response data.

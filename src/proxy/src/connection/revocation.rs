@@ -28,6 +28,8 @@ pub(crate) enum Cause {
     Outlasted,
     /// The node needs the memory of its buffers.
     Memory,
+    /// Its client is slow, and other requests wait for its place.
+    Slow,
 }
 
 impl Cause {
@@ -39,6 +41,7 @@ impl Cause {
             Cause::Forced => "the endpoint was drained by force",
             Cause::Outlasted => "the listener closed, and its drain_timeout passed",
             Cause::Memory => "the node was short of memory",
+            Cause::Slow => "the client was too slow, while other requests waited for the service",
         }
     }
 }
@@ -80,11 +83,15 @@ impl Downstream {
             Cause::Revoked => self.count_end("revoked"),
             Cause::Drained | Cause::Forced => self.count_end("endpoint_drained"),
             Cause::Memory => self.count_end("memory"),
-            Cause::Outlasted => {}
+            Cause::Outlasted | Cause::Slow => {}
         }
         self.exchange.standing.set(Standing::Ending(cause));
         // This ends the wait for a response, without blaming the backend.
         self.is_stalled.set(true);
+        // A client that does not read would not get the reason.
+        if cause == Cause::Slow && self.exchange.has_response_started.get() {
+            self.close();
+        }
         self.wake();
     }
 

@@ -8,6 +8,7 @@ mod connections;
 pub(crate) mod failures;
 pub(crate) mod queue;
 pub(crate) mod sampler;
+mod slow_clients;
 pub(crate) mod succession;
 pub(crate) mod trials;
 pub(crate) mod uses;
@@ -178,6 +179,7 @@ pub(super) struct Worker {
     pub(super) revision_waiters: RevisionWaiters,
     pub(super) uses: uses::Uses,
     waiting: waiting::Waiting,
+    slow_clients: slow_clients::Windows,
     pub(crate) udp: datagram::Ports,
     pub(super) mirrors: Mirrors,
     pub(super) scripts: Runner,
@@ -275,6 +277,7 @@ impl Worker {
             uses: uses::Uses::default(),
             udp: datagram::Ports::new(Arc::clone(&setup.flow_count)),
             waiting: waiting::Waiting::default(),
+            slow_clients: slow_clients::Windows::default(),
             mirrors: Mirrors::default(),
             scripts: Runner::default(),
             trials: trials::WorkerTrials::default(),
@@ -430,7 +433,7 @@ async fn run_worker(setup: Setup) {
                 setup.endpoints.places().sweep();
             }
             worker.sweep_middleware();
-            worker.note_slow_clients();
+            worker.check_slow_clients(&table);
             worker.connections.check_grants(&table);
             worker.recorders.begin_second(&worker.records);
             slots.all.retain(|_, slot| !slot.is_over(index));

@@ -11,9 +11,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use itertools::Itertools as _;
 use raftgate_base::time;
-use raftgate_model::Name;
 use raftgate_observe::KnownBug;
-use raftgate_table::troubles::Event;
 use raftgate_table::{CompiledRule, Live, Matched, Service, Snapshot};
 use raftgate_upstream::Endpoint;
 use raftgate_upstream::census::{
@@ -224,6 +222,27 @@ impl Uses {
         let entry = self.0.borrow_mut().remove(key as usize);
         drop(entry);
     }
+
+    /// Returns the requests at an endpoint that wait for their client, each with its key and its start.
+    pub(super) fn awaiting_clients(&self) -> Vec<(usize, Instant, Rc<Downstream>, Rc<Place>)> {
+        let entries = self.0.borrow();
+        let requests = entries
+            .iter()
+            .filter(|(_, entry)| entry.kind() == Kind::Request);
+        let awaiting = requests.filter_map(|(key, entry)| {
+            let connection = entry
+                .connection
+                .as_ref()
+                .filter(|own| own.is_clients_turn())?;
+            Some((
+                key,
+                entry.started,
+                Rc::clone(connection),
+                entry.place.clone()?,
+            ))
+        });
+        awaiting.collect()
+    }
 }
 
 /// An entry that is removed when this guard is dropped.
@@ -365,26 +384,6 @@ impl Worker {
                     ..UseReport::default()
                 }
             }
-        }
-    }
-
-    /// Reports the services at which a request is open only because its client is slow.
-    pub(super) fn note_slow_clients(&self) {
-        let entries = self.uses.0.borrow();
-        let is_slow = |entry: &&Entry| {
-            entry.kind() == Kind::Request
-                && self.now().saturating_duration_since(entry.started) >= Duration::from_secs(1)
-                && entry
-                    .connection
-                    .as_ref()
-                    .is_some_and(|connection| connection.is_clients_turn())
-        };
-        let slow = entries.iter().map(|(_, entry)| entry).filter(is_slow);
-        let services = slow.filter_map(|entry| Some(&entry.place.as_ref()?.service));
-        for service in services.unique().filter_map(|name| Name::new(name).ok()) {
-            self.live
-                .troubles()
-                .note(Event::SlowClient, &service, String::new());
         }
     }
 

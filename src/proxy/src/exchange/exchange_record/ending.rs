@@ -148,12 +148,14 @@ impl ExchangeRecord {
         let (error, status, side) = match cause {
             Cause::Drained => return self.note_awaited(Awaited::Nobody),
             // A client that does not read must not make a route or a revision look broken.
-            Cause::Memory if self.connection.is_clients_turn() => {
+            Cause::Memory | Cause::Slow
+                if cause == Cause::Slow || self.connection.is_clients_turn() =>
+            {
                 self.note_cut_off("connection_terminated", 408, Side::Client);
                 return self.note_error_detail(cause.text());
             }
             Cause::Revoked => ("http_request_denied", 401, Side::Policy),
-            Cause::Forced | Cause::Outlasted | Cause::Memory => {
+            Cause::Forced | Cause::Outlasted | Cause::Memory | Cause::Slow => {
                 ("connection_terminated", 503, Side::Gateway)
             }
         };

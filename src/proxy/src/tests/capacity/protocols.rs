@@ -110,3 +110,40 @@ fn a_mirror_stays_within_the_capacity_and_does_not_wait() {
     workers.finish("*");
     gateway.await_usage(0, 0);
 }
+
+#[test]
+fn a_client_that_stops_reading_or_sending_loses_its_place_only_if_others_wait() {
+    let backend = Backend::with(|_, request, stream| match path_of(&request.bytes) {
+        "/endless" => {
+            stream
+                .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000000000\r\n\r\n")
+                .unwrap();
+            while stream.write_all(&[b'x'; 65_536]).is_ok() {}
+            false
+        }
+        _ => stream.write_all(OK.as_bytes()).is_ok(),
+    });
+    let download = "GET /endless HTTP/1.1\r\nHost: a\r\n\r\n";
+    let upload = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 200000\r\n\r\nhello";
+    for request in [download, upload] {
+        let gateway = gateway(
+            &[&backend],
+            json!({"capacity": {"total": 1, "maxWait": "2m"}}),
+        );
+        let mut slow = [(); 2].map(|()| gateway.sent(request));
+        gateway.await_usage(2, 0);
+        let start = raftgate_base::time::now();
+        pass_until("ten seconds", || {
+            raftgate_base::time::since(start) > Duration::from_secs(10)
+        });
+        assert_eq!(gateway.usage("s").open, 2);
+
+        let mut other = gateway.enter("/other", "");
+        pass_until("the place is free", || gateway.usage("s").waiting == 0);
+        assert_eq!(status(&other.response()), 200);
+        assert!(!gateway.has_metric("raftgate_slow_clients_total 0"));
+        if request == upload {
+            assert_eq!(status(&slow[0].response()), 408);
+        }
+    }
+}
