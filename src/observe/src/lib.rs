@@ -4,6 +4,7 @@
 mod access_log;
 mod audit_log;
 mod background;
+pub mod callers;
 mod combined_format;
 mod consumer_use;
 mod counted_routes;

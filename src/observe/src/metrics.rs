@@ -134,7 +134,7 @@ families! {
     /// field, host, length, length_and_coding, coding, chunk, trailers, plain_http (HTTP on a TLS
     /// port), library (rejected by the HTTP library) or body_size (body too large).
     requests_refused: CounterVec = "raftgate_requests_refused_total" ["reason"];
-    /// Ended connections and flows of TCP, TLS and UDP listeners. `result` is closed (normally), no_route,
+    /// Ended connections and flows of TCP, TLS and UDP listeners. `result` is closed (normally), no_route, blocked,
     /// refused (by a policy), no_backend, limited, connect_failed, broken, endpoint_down, idle, drained or displaced.
     streams: CounterVec = "raftgate_streams_total" ["kind", "route", "service", "result"];
     /// Open connections and flows of TCP, TLS and UDP routes.
@@ -155,9 +155,9 @@ families! {
     /// Times that new connections had to wait because a listener had reached `connections_max`.
     connections_held_back: Counter = "raftgate_connections_held_back_total";
     /// Client connections and HTTP/2 streams closed because of a limit or a protocol error.
-    /// `reason` is header_read_timeout, idle_timeout, stream_idle_timeout, revoked, endpoint_drained, memory, or the
-    /// HTTP/2 error code of GOAWAY: enhance_your_calm (flood), compression_error, flow_control_error,
-    /// frame_size_error, protocol_error, stream_closed, internal_error, other.
+    /// `reason` is header_read_timeout, idle_timeout, stream_idle_timeout, revoked, blocked, endpoint_drained, memory,
+    /// or the HTTP/2 error code of GOAWAY: enhance_your_calm (flood), compression_error,
+    /// flow_control_error, frame_size_error, protocol_error, stream_closed, internal_error, other.
     connections_ended: CounterVec = "raftgate_connections_ended_total" ["reason"];
     /// HTTP/2 and HTTP/3 streams reset by the gateway, by error code (RFC 9113 §7): refused_stream
     /// (more than 128 at a time), protocol_error (malformed), internal_error (response aborted),
@@ -237,6 +237,8 @@ families! {
     /// authentication, externalAuth, access, script or missing (the policy does not exist). `consumer` is empty if no
     /// consumer was identified, and `*` after the first 1,000 consumers.
     policy_refusals: CounterVec = "raftgate_policy_refusals_total" ["policy", "section", "consumer"];
+    /// Requests that a section with `reportOnly` would have refused. `section` is concurrency, rateLimit or quota.
+    policy_unrefused: CounterVec = "raftgate_policy_would_refuse_total" ["policy", "section"];
     /// Requests of rules with a cache. `result` is hit, stale, revalidated, miss or bypass.
     cache_requests: CounterVec = "raftgate_cache_requests_total" ["route", "result"];
     /// Responses that a cache did not store. `reason` is the `detail` of their `Cache-Status`.

@@ -1,5 +1,7 @@
 //! The records of single requests that a node keeps in memory.
 
+use crate::callers::Callers;
+use crate::callers::unrefused::Unrefused;
 use crate::consumer_use::ConsumerUses;
 use crate::kept::KeptRequests;
 use crate::recent_errors::RecentErrors;
@@ -12,6 +14,10 @@ pub struct RequestRecords {
     pub tails: Tails,
     /// The failed and slow requests.
     pub kept: KeptRequests,
+    /// The largest callers.
+    pub callers: Callers,
+    /// The requests that limits with `reportOnly` would have refused.
+    pub unrefused: Unrefused,
     pub(super) recent_errors: RecentErrors,
     pub(super) consumer_uses: ConsumerUses,
 }

@@ -70,6 +70,17 @@ pub struct Completed<'a> {
 }
 
 impl TailFilter {
+    /// Returns the filter for all requests of these routes.
+    pub fn of_routes(routes: RouteFilter) -> TailFilter {
+        TailFilter {
+            routes,
+            host: None,
+            statuses: (0, u16::MAX),
+            seconds_min: 0.0,
+            team: None,
+        }
+    }
+
     /// Checks that there is room for this tail next to `others`.
     fn check_room(&self, others: &[Arc<Tail>]) -> Result<(), TailError> {
         let teams = others.iter().filter_map(|it| it.filter.team.as_ref());
@@ -174,6 +185,7 @@ impl Tail {
 pub struct Tails {
     is_active: AtomicBool,
     needs_details: AtomicBool,
+    started: AtomicU64,
     tails: RwLock<Vec<Arc<Tail>>>,
 }
 
@@ -181,6 +193,12 @@ impl Tails {
     /// Returns true if there is a tail.
     pub fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of tails that have started so far.
+    #[inline]
+    pub fn started(&self) -> u64 {
+        self.started.load(Ordering::Relaxed)
     }
 
     /// Returns true if a tail needs the details of a request that begins now.
@@ -238,6 +256,7 @@ impl Tails {
             tails.retain(|tail| tail.id == id || !tail.is_expired(now));
             if tails.iter().all(|tail| tail.id != id) {
                 filter.check_room(tails)?;
+                self.started.fetch_add(1, Ordering::Relaxed);
                 tails.push(Arc::new(Tail {
                     id,
                     filter,
