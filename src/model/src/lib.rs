@@ -13,6 +13,7 @@
 pub mod accept;
 pub mod access;
 pub mod acme;
+pub mod block;
 mod bulk;
 pub mod client_info;
 pub mod clock;

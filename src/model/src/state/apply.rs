@@ -19,7 +19,7 @@ use crate::limits::{
 use crate::outcome::{Outcome, Refusal, ResultItem};
 use crate::resource::{Resource, ResourceKey};
 use crate::staging::Activation;
-use crate::usage;
+use crate::{block, usage};
 
 impl State {
     /// Applies one command (Raft 5.3). This is deterministic: the outcome and the new state depend
@@ -91,6 +91,8 @@ impl State {
             CommandBody::ChangeStatus(changes) => {
                 let effect = usage::Entry::read(changes).map(|entry| entry.effect(&self.status));
                 let effect = effect.or_else(|| Some(Claim::read(changes)?.effect(&self.status)));
+                let effect =
+                    effect.or_else(|| Some(block::Order::read(changes)?.effect(&self.status)));
                 let changed = self.status.apply(effect.as_ref().unwrap_or(changes));
                 self.applied_without_revision(changed)
             }
