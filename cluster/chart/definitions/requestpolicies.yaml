@@ -767,6 +767,9 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                     description: Separate limits for groups of consumers or tokens, by name. A caller in several groups gets the highest of their limits.
                     type: object
+                  reportOnly:
+                    description: 'Whether the section only counts the requests that it would refuse. It then refuses none, sends no headers, and is no guard. Default: `false`.'
+                    type: boolean
                   requests:
                     description: The number of requests that may be open at a time. Further requests get 429.
                     maximum: 1000000
@@ -1016,6 +1019,9 @@ spec:
                     - Day
                     - Month
                     type: string
+                  reportOnly:
+                    description: 'Whether the section only counts the requests that it would refuse. It then refuses none, sends no headers, and is no guard. Default: `false`.'
+                    type: boolean
                   timeZone:
                     description: 'The calendar''s time zone, such as `Europe/Berlin`. Default: `"UTC"`.'
                     type: string
@@ -1059,6 +1065,9 @@ spec:
                   per:
                     description: 'The length of the interval, in whole seconds. Type: duration, 1s to 24h.'
                     type: string
+                  reportOnly:
+                    description: 'Whether the section only counts the requests that it would refuse. It then refuses none, sends no headers, and is no guard. Default: `false`.'
+                    type: boolean
                   requests:
                     description: The number of requests allowed per interval.
                     maximum: 1000000000
@@ -1679,7 +1688,7 @@ spec:
         "spec.compression": "encodings minSize contentTypes",
         "spec.compression.contentTypes": "",
         "spec.compression.encodings": "",
-        "spec.concurrency": "requests by groups",
+        "spec.concurrency": "requests by groups reportOnly",
         "spec.concurrency.by": "",
         "spec.concurrency.groups": "*",
         "spec.concurrency.groups.*": "requests",
@@ -1700,12 +1709,12 @@ spec:
         "spec.offeredTo": "",
         "spec.priority": "level groups",
         "spec.priority.groups": "*",
-        "spec.quota": "limit per timeZone by groups cost maxInFlight",
+        "spec.quota": "limit per timeZone by groups cost maxInFlight reportOnly",
         "spec.quota.cost": "header tokens",
         "spec.quota.cost.tokens": "includeUsage",
         "spec.quota.groups": "*",
         "spec.quota.groups.*": "limit",
-        "spec.rateLimit": "requests per burst by groups",
+        "spec.rateLimit": "requests per burst by groups reportOnly",
         "spec.rateLimit.by": "",
         "spec.rateLimit.groups": "*",
         "spec.rateLimit.groups.*": "requests burst",

@@ -191,8 +191,8 @@ impl Route<'_> {
             .filter(|policy| {
                 let is_limit = policy.spec().is_some_and(|spec| {
                     (spec.addresses.is_some()
-                        || spec.rate_limit.is_some()
-                        || spec.concurrency.is_some()
+                        || spec.enforced_rate_limit().is_some()
+                        || spec.enforced_concurrency().is_some()
                         || spec.respond.is_some())
                         && spec.listeners.iter().any(|name| name == ALL_LISTENERS)
                 });

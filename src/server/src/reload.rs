@@ -54,6 +54,7 @@ pub(super) fn size_recorders(config: &NodeConfig, shapes: &Shapes, records: &Req
     shapes.set_enabled(config.shapes, Instant::now());
     let now = Timestamp::of(SystemTime::now());
     records.kept.set_budget(config.request_bytes(), now);
+    records.callers.set_enabled(config.request_bytes() > 0);
 }
 
 impl Server {

@@ -61,6 +61,7 @@
 pub mod acme;
 pub mod aliases;
 mod attachments;
+pub mod blocks;
 pub mod body;
 mod bypass;
 mod certificate;

@@ -96,6 +96,12 @@ impl Live {
         self.snapshot.load_full()
     }
 
+    /// Reads the current snapshot, without the cost of a reference to it.
+    #[inline]
+    pub fn peek<T>(&self, read: impl FnOnce(&Snapshot) -> T) -> T {
+        read(&self.snapshot.load())
+    }
+
     /// Returns the channel for this node's listeners, and the revision that they follow. That is
     /// `None` until the proxy runs.
     pub fn listeners(&self) -> &watch::Sender<(Option<Revision>, Arc<NodeListeners>)> {

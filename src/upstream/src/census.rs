@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use raftgate_observe::callers::open::{OpenQuery, OpenReport};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
@@ -29,6 +30,8 @@ pub enum Question {
     /// connections of those that are out of use and ends the streams whose time has come, so it must be repeated
     /// until nothing is open.
     Drain(Vec<Place>, Option<Closing>),
+    /// Describes the clients' requests that are in progress.
+    Open(Box<OpenQuery>),
 }
 
 /// The way in which a drain ends what is open.
@@ -113,6 +116,9 @@ pub struct UseReport {
     /// The results of the waits for the counted service.
     #[serde(default)]
     pub waits: Waits,
+    /// The response to [`Question::Open`].
+    #[serde(default)]
+    pub open: OpenReport,
 }
 
 /// The results of the waits for an endpoint of one service.
@@ -140,6 +146,7 @@ impl UseReport {
         self.endpoints.extend(other.endpoints);
         self.waiting += other.waiting;
         self.waits.add(other.waits);
+        self.open.add(other.open);
     }
 
     /// Returns the sum for each endpoint.

@@ -224,6 +224,9 @@ pub(super) fn steps(
                     "{} of {} would be left",
                     state.left, state.quota.requests
                 )),
+                Ok((ticket, _)) if ticket.is_excess => {
+                    Passes.because("it exceeds the quota, which has `reportOnly`")
+                }
                 Ok(_) => Passes.because("it is only counted"),
                 Err(denial) if quota.can_refuse() => Refuses.because(denial.detail()),
                 Err(denial) => Passes.with("uncounted").because(denial.detail()),

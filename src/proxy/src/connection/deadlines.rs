@@ -51,6 +51,11 @@ impl Downstream {
             || (exchange.has_response_started.get() && !exchange.awaits_source.get())
     }
 
+    /// Returns true if the exchange waits in a service's queue.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.exchange.is_waiting.get()
+    }
+
     /// Suspends the idle timeout until the result is dropped.
     pub(crate) fn keep_active(&self) -> Active<'_> {
         self.exchange.is_waiting.set(true);

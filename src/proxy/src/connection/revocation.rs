@@ -1,4 +1,5 @@
-//! Ends the exchanges and connections whose credential is no longer valid, or whose endpoint is drained.
+//! Ends the exchanges and connections whose credential is no longer valid, whose caller is blocked, or whose
+//! endpoint is drained.
 //!
 //! Once a second, the worker checks each exchange that has a credential or is ending, and moves it to its
 //! next [`Standing`].
@@ -20,6 +21,8 @@ pub(crate) const REVOKED: &str = "the credential is no longer valid";
 pub(crate) enum Cause {
     /// Its credential is no longer valid.
     Revoked,
+    /// Its caller has been blocked.
+    Blocked,
     /// It is a stream at a drained endpoint, and ends in the way that makes its client reconnect.
     Drained,
     /// It is an ordinary request that has outlasted a forced drain of its endpoint.
@@ -37,6 +40,7 @@ impl Cause {
     pub(crate) fn text(self) -> &'static str {
         match self {
             Cause::Revoked => REVOKED,
+            Cause::Blocked => "the caller is blocked",
             Cause::Drained => "the endpoint is being replaced",
             Cause::Forced => "the endpoint was drained by force",
             Cause::Outlasted => "the listener closed, and its drain_timeout passed",
@@ -81,6 +85,7 @@ impl Downstream {
         }
         match cause {
             Cause::Revoked => self.count_end("revoked"),
+            Cause::Blocked => self.count_end("blocked"),
             Cause::Drained | Cause::Forced => self.count_end("endpoint_drained"),
             Cause::Memory => self.count_end("memory"),
             Cause::Outlasted | Cause::Slow => {}

@@ -83,7 +83,11 @@ impl Frames {
 
 /// Returns a close frame with the code "policy violation" or "service restart" (RFC 6455 §7.4.1).
 fn close_frame(cause: Cause) -> Vec<u8> {
-    let code: u16 = if cause == Cause::Revoked { 1008 } else { 1012 };
+    let code: u16 = if matches!(cause, Cause::Revoked | Cause::Blocked) {
+        1008
+    } else {
+        1012
+    };
     let reason = cause.text().as_bytes();
     [
         &[CLOSE, 2 + reason.len() as u8],

@@ -104,6 +104,10 @@ impl Exchange<'_> {
             self.pass.response_headers.note_places(&table, request);
             ProxyError::no_route()
         })?;
+        if matched.snapshot.blocks().has_teams() {
+            self.record
+                .check_address(&matched.snapshot, Some(&matched.rule.route))?;
+        }
         KnownBug::crash_on_poison("serving", matched.rule.route.as_str());
         Ok(matched)
     }

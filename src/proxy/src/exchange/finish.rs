@@ -63,6 +63,7 @@ impl Exchange<'_> {
     pub(super) fn error_reply(&mut self, mut error: ProxyError, asked: &Asked) -> Reply {
         match self.connection.must_end() {
             Some(cause @ Cause::Revoked) => error = ProxyError::unauthorized(cause.text()),
+            Some(Cause::Blocked) => error = self.record.refuse_blocked(),
             Some(Cause::Slow) => error = ProxyError::request_timeout(),
             Some(cause) => error = ProxyError::drained(cause.text()),
             None => {}

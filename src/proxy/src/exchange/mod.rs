@@ -2,7 +2,7 @@
 //!
 //! | phase | action | modules |
 //! |---|---|---|
-//! | admit | reject ambiguous requests, find the listener, normalise the path; respond to ACME challenges and logins, redirect to HTTPS | `admit` |
+//! | admit | reject ambiguous requests, find the listener, normalise the path, refuse blocked addresses; respond to ACME challenges and logins, redirect to HTTPS | `admit` |
 //! | match | load the table once, for revision, trial and rule; choose the backend; get the [decision](raftgate_table::decision) that the other phases execute | `examine`, `find_rule`, `draw`, `decide` |
 //! | guard | authenticate and authorize the client; apply its quotas | `policies`, `bill` |
 //! | script | run the policies' scripts; again after the next phase | `scripts` |
@@ -387,6 +387,10 @@ impl<'c> Exchange<'c> {
         self.options = admitted.options;
         self.record
             .note_target(admitted.authority.host(), head, admitted.path.0.as_deref());
+        self.connection
+            .worker()
+            .live
+            .peek(|table| self.record.check_address(table, None))?;
         if !headers::count_down(&head.method, &mut head.headers) {
             return Err(respond_as_last_hop(&head.method)?.into());
         }

@@ -62,6 +62,11 @@ pub(crate) fn unauthenticated(message: &'static str) -> HeaderMap {
     trailers(Code::Unauthenticated, message)
 }
 
+/// Returns the trailers that end the stream of a blocked caller.
+pub(crate) fn permission_denied(message: &'static str) -> HeaderMap {
+    trailers(Code::PermissionDenied, message)
+}
+
 /// Returns the trailers for a call that its client should repeat.
 pub(crate) fn unavailable(message: &'static str) -> HeaderMap {
     trailers(Code::Unavailable, message)

@@ -20,6 +20,7 @@ use crate::connection::Downstream;
 use crate::exchange::forward::overload::{admit, note_outcome};
 use crate::exchange::prepare::first_report::await_first_report;
 use crate::worker::Worker;
+use crate::worker::callers::Origin;
 use crate::worker::queue::Waiter;
 use crate::worker::uses::{Kind, Use};
 
@@ -57,10 +58,20 @@ pub(super) async fn admit_client(
     let matched = table
         .find_stream(client.listener, &client.host)
         .map(|(matched, _)| matched);
+    let route = matched.as_ref().map(|matched| &matched.rule.route);
+    if let Some(block) = table.blocks().of_address(client.address(), route) {
+        block.note_hit();
+        return Err(Ending::Blocked);
+    }
     record.sample(client, matched.as_ref());
     let matched = matched.ok_or(Ending::NoRoute)?;
     record.note_rule(&matched.rule);
-    counted.with(|entry| entry.note_match(&matched));
+    let mut origin = Origin::new(client.address(), client.mode.protocol());
+    origin.set_target(&client.host, "");
+    counted.with(|entry| {
+        entry.origin = Some(origin);
+        entry.note_match(&matched);
+    });
     let mut service = choose_service(worker, &matched, preferred)?;
     record.service = Some(service.id.name.clone());
     let connection = policy::Connection {
@@ -74,6 +85,9 @@ pub(super) async fn admit_client(
         .decide(&chain, &worker.checks)
         .await
         .map_err(|it| Ending::Refused(Box::new(it)))?;
+    for (policy, section) in &passed.unrefused {
+        worker.count_unrefused(&table, (policy, section.as_str()), client.address(), None);
+    }
     if service.awaits_registry {
         service = await_first_report(worker, &service, None).await;
     }

@@ -28,6 +28,7 @@ use tokio::net::TcpStream;
 use self::record::{Ending, StreamRecord};
 use crate::connection::Arrival;
 use crate::connection::copy::End;
+use crate::connection::revocation::Cause;
 use crate::listener::Listener;
 use crate::listener::proxy_protocol::Ends;
 use crate::tls::SecuredClient;
@@ -167,7 +168,12 @@ pub(crate) async fn serve(
         ending
     };
     let ending = arrival.in_time(pin!(passing)).await;
-    record.ending = ending.unwrap_or(Ending::Drained);
+    let is_blocked = arrival.connection().must_end() == Some(Cause::Blocked);
+    record.ending = if is_blocked {
+        Ending::Blocked
+    } else {
+        ending.unwrap_or(Ending::Drained)
+    };
 }
 
 /// Returns true if a connection was cut. A peer that has closed in order and then refuses further bytes

@@ -14,7 +14,8 @@ use raftgate_model::spec::StreamMode;
 use raftgate_model::trial::{Response, Sender};
 use raftgate_model::{Name, Revision};
 use raftgate_observe::Tailed;
-use raftgate_observe::{AccessEntry, Completed, Counter, Pair};
+use raftgate_observe::callers::CallerCounts;
+use raftgate_observe::{AccessEntry, Completed, Counter, Pair, RequestOutcome, Side};
 use raftgate_table::policy::{Closed, Section};
 use raftgate_table::samples::{Cohort, Observation, Shape};
 use raftgate_table::{CompiledRule, Matched};
@@ -28,6 +29,7 @@ use crate::worker::sampler::PendingShape;
 pub(super) enum Ending {
     Closed,
     NoRoute,
+    Blocked,
     Refused(Box<Closed>),
     NoBackend(String),
     Limited,
@@ -46,6 +48,7 @@ impl Ending {
         match self {
             Ending::Closed => ("closed", None),
             Ending::NoRoute => ("no_route", None),
+            Ending::Blocked => ("blocked", None),
             Ending::Refused(_) => ("refused", None),
             Ending::NoBackend(cause) => ("no_backend", Some(cause.clone())),
             Ending::Limited => ("limited", None),
@@ -152,9 +155,17 @@ impl StreamRecord {
         let status = match failure {
             None => StatusCode::OK,
             Some(Ending::NoRoute) => StatusCode::NOT_FOUND,
-            Some(Ending::Refused(_)) => StatusCode::FORBIDDEN,
+            Some(Ending::Refused(_) | Ending::Blocked) => StatusCode::FORBIDDEN,
             Some(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
+        if self.worker.records.callers.is_enabled() {
+            let way = (
+                self.rule.as_ref().map(|(rule, _)| rule.route.clone()),
+                self.service.clone(),
+            );
+            let counts = CallerCounts::of(RequestOutcome::of(status.as_u16(), Side::Gateway), 0.0);
+            self.worker.count_caller(way, self.client, None, counts);
+        }
         if let Some(mut observation) = self.observation.take() {
             observation.way.service = self.service.as_ref().map(Name::to_string);
             observation.outcome.response = Response::of(status.as_u16(), false);

@@ -11,6 +11,7 @@ mod bodies;
 mod buffering;
 mod cache;
 mod cache_fetches;
+mod callers;
 mod capacity;
 mod clock;
 mod compression;

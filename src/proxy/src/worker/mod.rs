@@ -4,6 +4,7 @@
 //! deadlines of each connection. Timeouts that need precision, such as a rule's, have their own
 //! timers.
 
+pub(crate) mod callers;
 mod connections;
 pub(crate) mod failures;
 pub(crate) mod queue;
@@ -180,6 +181,7 @@ pub(super) struct Worker {
     pub(super) uses: uses::Uses,
     waiting: waiting::Waiting,
     slow_clients: slow_clients::Windows,
+    callers: callers::Callers,
     pub(crate) udp: datagram::Ports,
     pub(super) mirrors: Mirrors,
     pub(super) scripts: Runner,
@@ -278,6 +280,7 @@ impl Worker {
             udp: datagram::Ports::new(Arc::clone(&setup.flow_count)),
             waiting: waiting::Waiting::default(),
             slow_clients: slow_clients::Windows::default(),
+            callers: callers::Callers::default(),
             mirrors: Mirrors::default(),
             scripts: Runner::default(),
             trials: trials::WorkerTrials::default(),
@@ -423,6 +426,7 @@ async fn run_worker(setup: Setup) {
         let table = worker.live.load();
         worker.upstreams.tick(&table);
         worker.upstreams.follow_marks(&table);
+        worker.apply_blocks(&table, ticks.is_multiple_of(SWEEP_TICKS));
         worker.release_waiting();
         let count = worker.workers.len();
         worker.recorders.sampler.count_late();
@@ -436,6 +440,7 @@ async fn run_worker(setup: Setup) {
             worker.check_slow_clients(&table);
             worker.connections.check_grants(&table);
             worker.recorders.begin_second(&worker.records);
+            worker.flush_callers();
             slots.all.retain(|_, slot| !slot.is_over(index));
         }
         while slots.accepting.try_join_next().is_some() {}

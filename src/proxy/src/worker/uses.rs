@@ -20,6 +20,7 @@ use raftgate_upstream::census::{
 use slab::Slab;
 use tokio::sync::mpsc;
 
+use super::callers::Origin;
 use super::workers::command_all;
 use super::{Command, Worker};
 use crate::connection::Downstream;
@@ -47,8 +48,10 @@ pub(crate) enum Kind {
 #[derive(Debug)]
 pub(crate) struct Entry {
     /// The client's connection. A mirror and a policy's call have none, and end by their own timeouts.
-    connection: Option<Rc<Downstream>>,
-    rule: Option<Arc<CompiledRule>>,
+    pub(super) connection: Option<Rc<Downstream>>,
+    /// The client's request or connection. The gateway's own have none.
+    pub(crate) origin: Option<Origin>,
+    pub(super) rule: Option<Arc<CompiledRule>>,
     /// The table from which further endpoints can be chosen, until there is a response.
     table: Option<Arc<Snapshot>>,
     /// The endpoint of the current attempt.
@@ -61,9 +64,9 @@ pub(crate) struct Entry {
     pub(crate) is_barred: bool,
     /// Whether it waits, and will then be matched with the process's current table.
     pub(crate) starts_again: bool,
-    /// Whether a drain has ended it. A UDP flow has no connection to close, and looks here instead.
-    pub(crate) is_drained: bool,
-    started: Instant,
+    /// The reason why it must end. A UDP flow has no connection to close, and looks here instead.
+    pub(crate) ended_for: Option<Cause>,
+    pub(super) started: Instant,
     /// The time at which a drain first found it.
     drained_since: Option<Instant>,
 }
@@ -88,6 +91,7 @@ impl Entry {
     pub(crate) fn take_place(&mut self) -> Entry {
         Entry {
             connection: self.connection.clone(),
+            origin: None,
             rule: self.rule.clone(),
             table: None,
             place: self.place.take(),
@@ -96,7 +100,12 @@ impl Entry {
         }
     }
 
-    fn kind(&self) -> Kind {
+    /// Returns true if the request has no response yet.
+    pub(super) fn awaits_response(&self) -> bool {
+        self.table.is_some() || self.rule.is_none()
+    }
+
+    pub(super) fn kind(&self) -> Kind {
         let is_call = self.rule.as_ref().is_some_and(|rule| rule.is_grpc());
         let is_uploading = self
             .connection
@@ -158,14 +167,20 @@ impl Entry {
             Kind::Request if closing.is_forced => closing.grace.unwrap_or(GRACE),
             Kind::Request => return,
         };
-        self.is_drained = now >= since + grace;
-        if let Some(connection) = self.connection.as_ref().filter(|_| self.is_drained) {
-            connection.end_exchange_for(if kind == Kind::Request {
+        if now >= since + grace {
+            self.end_for(if kind == Kind::Request {
                 Cause::Forced
             } else {
                 Cause::Drained
             });
-            if kind == Kind::Connection {
+        }
+    }
+
+    pub(super) fn end_for(&mut self, cause: Cause) {
+        self.ended_for = Some(cause);
+        if let Some(connection) = &self.connection {
+            connection.end_exchange_for(cause);
+            if self.kind() == Kind::Connection {
                 connection.close();
             }
         }
@@ -185,7 +200,7 @@ impl Kind {
 
 /// The entries of one worker.
 #[derive(Debug, Default)]
-pub(crate) struct Uses(RefCell<Slab<Entry>>);
+pub(crate) struct Uses(pub(super) RefCell<Slab<Entry>>);
 
 impl Uses {
     /// Adds an entry, and returns its key. The caller must remove it.
@@ -193,11 +208,13 @@ impl Uses {
     pub(crate) fn add(
         &self,
         connection: Option<&Rc<Downstream>>,
+        origin: Option<Origin>,
         kind: Kind,
         started: Instant,
     ) -> u32 {
         let key = self.0.borrow_mut().insert(Entry {
             connection: connection.cloned(),
+            origin,
             rule: None,
             table: None,
             place: None,
@@ -205,7 +222,7 @@ impl Uses {
             kind,
             is_barred: false,
             starts_again: false,
-            is_drained: false,
+            ended_for: None,
             started,
             drained_since: None,
         });
@@ -262,7 +279,7 @@ impl Use {
 
     pub(crate) fn new(worker: &Rc<Worker>, connection: Option<&Rc<Downstream>>, kind: Kind) -> Use {
         Use {
-            key: worker.uses.add(connection, kind, worker.now()),
+            key: worker.uses.add(connection, None, kind, worker.now()),
             worker: Rc::clone(worker),
         }
     }
@@ -371,6 +388,10 @@ impl Worker {
         self.upstreams.follow_marks(&self.live.load());
         match &prepared.question {
             Question::Count(service) => self.count(service),
+            Question::Open(query) => UseReport {
+                open: self.open_requests(query),
+                ..UseReport::default()
+            },
             Question::Drain(places, closing) => {
                 let mut targets = self.targets(prepared, places, *closing);
                 let indexes = HashMap::from_iter(places.iter().zip(0..));
@@ -404,6 +425,7 @@ impl Worker {
             endpoints: endpoints.into_iter().collect(),
             waiting: self.waiting.count(service),
             waits: self.waiting.results(service),
+            ..UseReport::default()
         }
     }
 
@@ -528,6 +550,7 @@ impl Census for Workers {
             Some(UseReport {
                 waiting: sum.waiting,
                 waits: sum.waits,
+                open: std::mem::take(&mut sum.open),
                 endpoints: sum.sums().into_iter().collect(),
             })
         })

@@ -49,7 +49,11 @@ pub fn section_for_requests(spec: &PolicySpec) -> Option<Section> {
     ];
     sections
         .into_iter()
-        .find(|it| spec.enabled && it.is_in(spec))
+        .filter(|section| {
+            spec.report_only_sections()
+                .all(|name| name != section.as_str())
+        })
+        .find(|section| spec.enabled && section.is_in(spec))
 }
 
 impl<'a> Connection<'a> {

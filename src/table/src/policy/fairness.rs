@@ -8,7 +8,7 @@ use raftgate_model::Name;
 use raftgate_model::spec::{Concurrency, Priority};
 
 use super::rate_limits::{described, of_groups, write, write_part};
-use super::{AuthService, Caller, Checks, Confinement, Evaluation, Reason, StepOutcome};
+use super::{AuthService, Caller, Checks, Confinement, Evaluation, Reason, Section, StepOutcome};
 use crate::{AttachedPolicy, Attachment, Matched, Policy};
 
 /// The time after which a refused caller should try again.
@@ -139,6 +139,8 @@ impl<S: AuthService> Evaluation<'_, S> {
         };
         if passes {
             StepOutcome::Passes
+        } else if settings.is_report_only {
+            self.report(&policy.name, Section::Concurrency)
         } else {
             StepOutcome::Refuses(Reason::TooManyOpen {
                 limit,

@@ -8,7 +8,7 @@
 //! | `addresses` | 403 | |
 //! | `respond` | the configured response | the policy closest to the rule wins |
 //! | `concurrency`, `rateLimit` | 429 | limits that do not depend on the caller |
-//! | `authentication` | 401, 403, 429 or 503 | see below |
+//! | `authentication` | 401, 403, 429 or 503 | see below; 403 for a blocked consumer |
 //! | `externalAuth` | the service's response | 503 if the service does not respond |
 //! | `access` | 403 | |
 //! | `concurrency`, `rateLimit` | 429 | limits by consumer, group or claim |
@@ -170,6 +170,8 @@ pub struct Passed {
     pub limits: Vec<LimitState>,
     /// The places of `concurrency`, which the request must keep until it ends.
     pub places: Vec<Arc<Place>>,
+    /// The sections with `reportOnly` that would have refused the request, with their policies.
+    pub unrefused: Vec<(Name, Section)>,
 }
 
 /// Adds the `new` headers, replacing any existing headers with the same names. If two policies set
@@ -357,7 +359,12 @@ impl<S: AuthService> Evaluation<'_, S> {
                 None => StepOutcome::Passes,
                 Some(methods) => {
                     let access = spec.access.as_deref().unwrap_or_default();
-                    Box::pin(self.authentication(&attached.name, methods, access)).await
+                    match Box::pin(self.authentication(&attached.name, methods, access)).await {
+                        StepOutcome::Passes if self.is_blocked() => {
+                            StepOutcome::Refuses(Reason::Blocked)
+                        }
+                        outcome => outcome,
+                    }
                 }
             },
             Section::ExternalAuth => match &spec.external_auth {
@@ -429,6 +436,31 @@ impl<S: AuthService> Evaluation<'_, S> {
             }
         }
         verdict
+    }
+
+    /// Returns true if an authenticated consumer is blocked, and counts a real request as a hit.
+    fn is_blocked(&self) -> bool {
+        let Matched { snapshot, rule, .. } = self.question.matched;
+        let mut consumers = self
+            .passed
+            .callers
+            .iter()
+            .filter_map(|caller| caller.consumer.as_ref());
+        let block = consumers.find_map(|consumer| {
+            snapshot
+                .blocks()
+                .of_consumer(&consumer.name, Some(&rule.route))
+        });
+        block
+            .filter(|_| self.counts)
+            .inspect(|block| block.note_hit());
+        block.is_some()
+    }
+
+    /// Lets a request pass a limit with `reportOnly` that it exceeds.
+    fn report(&mut self, policy: &Name, section: Section) -> StepOutcome {
+        self.passed.unrefused.push((policy.clone(), section));
+        StepOutcome::Exempt("it exceeds the limit, which has `reportOnly`")
     }
 
     /// Returns the callers that count for a policy.

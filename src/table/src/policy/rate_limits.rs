@@ -13,7 +13,7 @@ use raftgate_model::Name;
 use raftgate_model::spec::{LimitKey, Quota, RateLimit};
 use serde_json::Value;
 
-use super::{AuthService, Caller, Evaluation, Question, Reason, StepOutcome};
+use super::{AuthService, Caller, Evaluation, Question, Reason, Section, StepOutcome};
 use crate::{AttachedPolicy, Policy, Snapshot};
 
 /// The state of a rate limit after a request.
@@ -63,14 +63,18 @@ impl<S: AuthService> Evaluation<'_, S> {
         let waits = later.filter_map(|other| {
             let limit = other
                 .spec()?
-                .rate_limit
-                .as_deref()
+                .enforced_rate_limit()
                 .filter(|limit| limit.needs_caller() == settings.needs_caller())?;
             let (state, passes) = check(other.policy.as_deref()?, limit, false);
             (!passes).then_some(state.next_within)
         });
         let later_wait = waits.max();
         let (state, passes) = check(policy, settings, self.counts && later_wait.is_none());
+        if settings.is_report_only && !passes {
+            return self.report(&policy.name, Section::RateLimit);
+        } else if settings.is_report_only && self.counts {
+            return StepOutcome::Passes;
+        }
         let refusal = || {
             let of = if self.counts {
                 String::new()

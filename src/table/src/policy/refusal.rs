@@ -34,6 +34,8 @@ pub enum Reason {
     Missing,
     /// The address is not allowed.
     Address(Option<IpAddr>),
+    /// The authenticated consumer is blocked.
+    Blocked,
     /// The policy sends a fixed response.
     Responds(Arc<FixedResponse>),
     /// The request has no valid credential.
@@ -80,6 +82,7 @@ impl Reason {
         match self {
             Reason::Missing => "the policy does not exist, or this node cannot read it".into(),
             Reason::Address(Some(address)) => format!("address {address} is not allowed").into(),
+            Reason::Blocked => "the consumer is blocked; see `raftgate block --list`".into(),
             Reason::Address(None) => "a proxy did not report a valid client address".into(),
             Reason::Responds(response) => {
                 format!("responds with {}", response.status_code.as_u16()).into()

@@ -108,6 +108,8 @@ pub struct Ticket {
     account: Option<SharedAccount>,
     /// The unit at its admission.
     unit: &'static str,
+    /// Whether the quota would have refused the request without `reportOnly`.
+    pub is_excess: bool,
 }
 
 impl Drop for Ticket {
@@ -252,23 +254,32 @@ impl Meters {
                 }
                 Ok(state)
             })
-            .transpose()?;
-        if settings
-            .in_flight_max(
+            .transpose();
+        let admitted = state.and_then(|state| {
+            let most = settings.in_flight_max(
                 state
                     .as_ref()
                     .map(|state| (state.quota.requests, state.left)),
-            )
-            .is_some_and(|most| account.in_flight >= most)
-        {
-            return Err(Denial::Busy);
-        }
+            );
+            if most.is_some_and(|most| account.in_flight >= most) {
+                Err(Denial::Busy)
+            } else {
+                Ok(state)
+            }
+        });
+        let is_excess = admitted.is_err();
+        let state = if settings.is_report_only {
+            None
+        } else {
+            admitted?
+        };
         account.in_flight += 1;
         drop(account);
         Ok((
             Ticket {
                 account: Some(shared),
                 unit: settings.unit(),
+                is_excess,
             },
             state,
         ))

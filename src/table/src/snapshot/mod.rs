@@ -23,6 +23,7 @@ use super::compile::compile_all;
 use super::conflicts::RouteConflicts;
 use super::consumers::Consumers;
 
+use super::blocks::Blocks;
 use super::generated::may_differ;
 use super::guards::Guards;
 use super::index::Index;
@@ -83,6 +84,7 @@ pub struct Snapshot {
     pub(super) acme: Acme,
     pub(super) login_key: OpenLoginKey,
     pub(super) purges: Purges,
+    pub(super) blocks: Arc<Blocks>,
     /// The policies, and the places to which they are attached.
     pub policies: Policies,
     consumers: Consumers,
@@ -150,6 +152,7 @@ impl Snapshot {
             acme: Acme::default(),
             login_key: OpenLoginKey::default(),
             purges: Purges::default(),
+            blocks: Arc::default(),
             policies: Policies::default(),
             consumers: Consumers::default(),
             listeners: ListenerResources::new(),
@@ -336,6 +339,11 @@ impl Snapshot {
     /// Returns true if the upgrade of the cluster was complete in the source state.
     pub fn is_upgraded(&self) -> bool {
         self.is_upgraded
+    }
+
+    /// Returns the revision that has last written a resource.
+    pub fn revision_of(&self, key: &ResourceKey) -> Option<Revision> {
+        self.source.get(key).map(|resource| resource.revision)
     }
 
     /// Returns all services in arbitrary order.

@@ -62,6 +62,8 @@ impl Snapshot {
         self.acme.follow(state.status(), &self.keyring);
         self.login_key.follow(state.status(), &self.keyring);
         self.purges.follow(state.status());
+        let blocks = previous.blocks.following(previous.status(), state.status());
+        self.blocks = blocks.map_or_else(|| Arc::clone(&previous.blocks), Arc::new);
         self.teams = self.teams.following(state.access());
         self.is_upgraded = state.is_upgraded();
         self.revision = state.revision();

@@ -1,6 +1,6 @@
 //! The sections `concurrency` and `priority`, which keep one caller from taking a backend.
 
-use super::fields::{ENTRIES_MAX, limit_keys};
+use super::fields::{ENTRIES_MAX, limit_keys, report_only};
 use super::parse::rate_limit::{groups, keys};
 use crate::limits::LEVEL_OF_0_8;
 use crate::schema::cursor::Cursor;
@@ -23,6 +23,8 @@ pub struct Concurrency {
     pub by: Box<[LimitKey]>,
     /// The limits for groups. If several apply, the highest is used.
     pub groups: Box<[(Box<str>, u32)]>,
+    /// Whether the limit only counts the requests that it would refuse.
+    pub is_report_only: bool,
 }
 
 impl Concurrency {
@@ -76,6 +78,7 @@ pub(super) fn concurrency_field() -> Field {
              highest of their limits.",
         )
         .harmless(),
+        report_only(),
     ]);
     let doc = "A limit on the open requests of each caller, which all nodes share.";
     Field::new("concurrency", section, doc)
@@ -110,6 +113,7 @@ pub(super) fn concurrency(cursor: &Cursor<'_>, report: &mut Report) -> Option<Co
         group.object(report)?.integer("requests", report)
     });
     Some(Concurrency {
+        is_report_only: object.boolean("reportOnly", report)?,
         requests: requests?,
         by: by?,
         groups: groups?,

@@ -155,6 +155,16 @@ pub(super) fn limit_keys(doc: &'static str) -> Field {
         .or(["address"])
 }
 
+/// Returns the field `reportOnly` of a limit.
+pub(super) fn report_only() -> Field {
+    let doc = "Whether the section only counts the requests that it would refuse. It then refuses none, sends no \
+               headers, and is no guard.";
+    Field::new("reportOnly", Type::Bool, doc)
+        .harmless()
+        .or(false)
+        .since(crate::limits::LEVEL_OF_0_8)
+}
+
 fn rate_limit() -> Type {
     let requests = Field::required(
         "requests",
@@ -190,6 +200,7 @@ fn rate_limit() -> Type {
              groups gets the highest of their limits.",
         )
         .harmless(),
+        report_only(),
     ])
 }
 

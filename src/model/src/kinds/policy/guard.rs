@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 
-use crate::spec::{PolicySpec, QuotaSettings};
+use crate::spec::{Concurrency, PolicySpec, QuotaSettings, RateLimit};
 
 /// A section that can refuse a request. The variants are in the order of evaluation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,8 +44,8 @@ impl PolicySpec {
         match guard {
             Guard::Addresses => self.addresses.as_ref().and(forbidden),
             Guard::Respond => Some(self.respond.as_ref()?.status_code),
-            Guard::RateLimit => (self.rate_limit.is_some()
-                || self.concurrency.is_some()
+            Guard::RateLimit => (self.enforced_rate_limit().is_some()
+                || self.enforced_concurrency().is_some()
                 || self.enforced_quota().is_some())
             .then_some(StatusCode::TOO_MANY_REQUESTS),
             Guard::Authentication => {
@@ -107,8 +107,8 @@ impl PolicySpec {
             Guard::Addresses => self.addresses == other.addresses,
             Guard::Respond => self.respond == other.respond,
             Guard::RateLimit => {
-                self.rate_limit == other.rate_limit
-                    && self.concurrency == other.concurrency
+                self.enforced_rate_limit() == other.enforced_rate_limit()
+                    && self.enforced_concurrency() == other.enforced_concurrency()
                     && self.enforced_quota() == other.enforced_quota()
             }
             Guard::Authentication => {
@@ -120,6 +120,41 @@ impl PolicySpec {
             Guard::Access => self.access == other.access,
             Guard::Script => self.script == other.script,
         }
+    }
+
+    /// Returns the section `rateLimit`, if it can refuse requests.
+    pub fn enforced_rate_limit(&self) -> Option<&RateLimit> {
+        self.rate_limit
+            .as_deref()
+            .filter(|limit| !limit.is_report_only)
+    }
+
+    /// Returns the section `concurrency`, if it can refuse requests.
+    pub fn enforced_concurrency(&self) -> Option<&Concurrency> {
+        self.concurrency
+            .as_deref()
+            .filter(|limit| !limit.is_report_only)
+    }
+
+    /// Returns the names of the sections that have `reportOnly`.
+    pub fn report_only_sections(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let sections = [
+            (
+                "concurrency",
+                self.concurrency.as_ref().map(|limit| limit.is_report_only),
+            ),
+            (
+                "rateLimit",
+                self.rate_limit.as_ref().map(|limit| limit.is_report_only),
+            ),
+            (
+                "quota",
+                self.quota.as_ref().map(|quota| quota.is_report_only),
+            ),
+        ];
+        sections
+            .into_iter()
+            .filter_map(|(name, is_set)| is_set?.then_some(name))
     }
 
     /// Returns the section `quota`, if it can refuse requests.

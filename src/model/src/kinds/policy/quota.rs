@@ -37,6 +37,8 @@ pub struct QuotaSettings {
     pub cost: Cost,
     /// The field `cost.tokens.includeUsage`.
     pub includes_usage: bool,
+    /// Whether the limit only counts the requests that it would refuse.
+    pub is_report_only: bool,
     /// The field `maxInFlight`.
     in_flight_max: Option<u32>,
 }
@@ -55,6 +57,11 @@ pub enum Cost {
 impl QuotaSettings {
     /// Returns false if the quota only counts.
     pub fn can_refuse(&self) -> bool {
+        self.has_limit() && !self.is_report_only
+    }
+
+    /// Returns true if the quota would refuse some requests without `reportOnly`.
+    pub fn has_limit(&self) -> bool {
         self.limit.is_some()
             || self.in_flight_max.is_some()
             || self.groups.iter().any(|(_, limit)| limit.is_some())
@@ -151,6 +158,7 @@ pub(super) fn field() -> Field {
             "The requests that a caller may have in flight at one node. With `cost`, the default \
              depends on the rest of its limit.",
         ),
+        super::fields::report_only(),
     ]);
     field(
         "quota",
@@ -191,6 +199,7 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<QuotaSet
         .optional("cost", |field| cost(field, report))?
         .unwrap_or((Cost::Request, false));
     Some(QuotaSettings {
+        is_report_only: object.boolean("reportOnly", report)?,
         limit: limit(&object, report)?,
         groups,
         calendar: calendar?,

@@ -142,6 +142,8 @@ pub struct RateLimit {
     pub by: Box<[LimitKey]>,
     /// Quotas for specific consumer groups. If several apply, the highest is used.
     pub groups: Box<[(Box<str>, Quota)]>,
+    /// Whether the limit only counts the requests that it would refuse.
+    pub is_report_only: bool,
 }
 
 /// The refill rate and capacity of one bucket.

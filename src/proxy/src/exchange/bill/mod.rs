@@ -98,6 +98,9 @@ impl Exchange<'_> {
                 .callers_for(caller.callers(), matched, policy);
             match meters.admit(table, policy, settings, &callers, clock::now()) {
                 Ok((ticket, state)) => {
+                    if ticket.is_excess {
+                        self.record.note_unrefused(table, policy, "quota");
+                    }
                     self.carried.guard_headers.limits.extend(state);
                     self.record.bill.get_or_insert_default().items.push(Item {
                         policy: policy.clone(),
@@ -106,9 +109,12 @@ impl Exchange<'_> {
                         stated: None,
                     });
                 }
-                Err(_) if !settings.can_refuse() => {}
+                Err(_) if !settings.has_limit() => {}
                 Err(Denial::NoCaller)
                     if head.method == Method::OPTIONS && chain.iter().any(exempts) => {}
+                Err(_) if settings.is_report_only => {
+                    self.record.note_unrefused(table, policy, "quota")
+                }
                 Err(denial) => {
                     self.record
                         .note_late_refusal(policy, "quota", || denial.detail().to_owned());

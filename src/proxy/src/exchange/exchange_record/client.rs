@@ -18,6 +18,11 @@ pub(super) struct Reported {
 
 impl Reported {
     #[inline]
+    pub(super) fn client(&self, connection: &Downstream) -> IpAddr {
+        self.address.unwrap_or(connection.peer())
+    }
+
+    #[inline]
     pub(super) fn of(connection: &Downstream, headers: &HeaderMap) -> Reported {
         if !connection.is_trusted() {
             return Reported::default();
@@ -33,7 +38,7 @@ impl Reported {
 
 impl ExchangeRecord {
     pub(crate) fn client(&self) -> IpAddr {
-        self.reported.address.unwrap_or(self.connection.peer())
+        self.reported.client(&self.connection)
     }
 
     pub(super) fn scheme(&self) -> &'static str {

@@ -154,6 +154,7 @@ impl ExchangeRecord {
                 self.note_cut_off("connection_terminated", 408, Side::Client);
                 return self.note_error_detail(cause.text());
             }
+            Cause::Blocked => ("http_request_denied", 403, Side::Policy),
             Cause::Revoked => ("http_request_denied", 401, Side::Policy),
             Cause::Forced | Cause::Outlasted | Cause::Memory | Cause::Slow => {
                 ("connection_terminated", 503, Side::Gateway)

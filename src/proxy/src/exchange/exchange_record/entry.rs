@@ -9,6 +9,7 @@ use raftgate_model::Timestamp;
 use raftgate_observe::{AccessEntry, RequestOutcome, Requester, Span, Tailed};
 use raftgate_table::Service;
 
+use super::delays::SLOW_SECONDS;
 use super::{ExchangeRecord, LogFields};
 use crate::message::protocol::Protocol;
 
@@ -103,6 +104,30 @@ impl ExchangeRecord {
         if is_logged {
             sinks.log(entry, trace);
         }
+    }
+
+    /// Passes a request whose details were not collected to the tails. A quick one that began while they were short of
+    /// room is only counted, so that the rest of their room remains for slow ones.
+    #[cold]
+    pub(super) fn tail_without_details(&mut self, outcome: RequestOutcome, duration: f64) {
+        let tails = &self.connection.worker().records.tails;
+        if self.earlier_tails == tails.started() && duration < SLOW_SECONDS {
+            return tails.skip(&self.completed("", outcome, duration));
+        }
+        let (host, path) = self.target();
+        let error_detail = self
+            .failure
+            .setbacks
+            .as_ref()
+            .map(|setbacks| setbacks.detail.clone());
+        let fields = LogFields {
+            host,
+            path,
+            error_detail: error_detail.filter(|detail| !detail.is_empty()),
+            consumer: self.failure.consumer.as_ref().map(Name::to_string),
+            ..LogFields::default()
+        };
+        self.write_entry(Box::new(fields), outcome, duration);
     }
 
     fn entry(&mut self, log: LogFields, duration: f64) -> AccessEntry {

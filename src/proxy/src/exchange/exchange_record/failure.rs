@@ -1,6 +1,5 @@
 //! Collects the facts that describe a request if it fails or is slow, and keeps that request.
 
-use std::borrow::Cow;
 use std::cell::Cell;
 use std::fmt::Display;
 use std::rc::{Rc, Weak};
@@ -19,17 +18,12 @@ use super::ending::Awaited;
 use super::{ExchangeRecord, cut};
 use crate::message::protocol::Protocol;
 
-const TARGET_BYTES_MAX: usize = 128;
 /// The number of attempts in a record. The last one is always among them.
 const ATTEMPTS_MAX: usize = 8;
 
 /// The facts. They are cheap to note, because most requests do not need them.
 #[derive(Debug)]
 pub(super) struct FailureFacts {
-    /// The start of the host and the path.
-    target: [u8; TARGET_BYTES_MAX],
-    host_length: u8,
-    length: u8,
     pub(super) endpoint: Option<Rc<Place>>,
     /// The endpoint whose response has looked like a success. A removed endpoint's connections must close,
     /// so the reference is weak.
@@ -82,9 +76,6 @@ pub(super) struct Setbacks {
 impl FailureFacts {
     pub(super) fn new() -> FailureFacts {
         FailureFacts {
-            target: [0; TARGET_BYTES_MAX],
-            host_length: 0,
-            length: 0,
             endpoint: None,
             responder: Weak::new(),
             upload: None,
@@ -113,23 +104,6 @@ impl FailureFacts {
     pub(super) fn setbacks(&mut self) -> &mut Setbacks {
         self.setbacks.get_or_insert_default()
     }
-
-    pub(super) fn set_target(&mut self, host: &str, path: &str) {
-        let host_length = host.len().min(TARGET_BYTES_MAX);
-        let length = (host.len() + path.len()).min(TARGET_BYTES_MAX);
-        self.host_length = host_length as u8;
-        self.length = length as u8;
-        let (of_host, of_path) = self.target[..length].split_at_mut(host_length);
-        of_host.copy_from_slice(&host.as_bytes()[..of_host.len()]);
-        of_path.copy_from_slice(&path.as_bytes()[..of_path.len()]);
-    }
-
-    fn target(&self) -> Cow<'_, str> {
-        match str::from_utf8(&self.target[..self.length.into()]) {
-            Ok(target) if target.len() < TARGET_BYTES_MAX => target.into(),
-            _ => String::from_utf8_lossy(&self.target) + "…",
-        }
-    }
 }
 
 impl ExchangeRecord {
@@ -139,6 +113,15 @@ impl ExchangeRecord {
         let of_header = || hostname::host_of(head.headers.get(HOST)?.to_str().ok()?);
         let host = head.uri.host().or_else(of_header).unwrap_or_default();
         self.note_target(&host.to_ascii_lowercase(), head, None);
+    }
+
+    /// Returns the start of the host and the path.
+    pub(super) fn target(&self) -> (String, String) {
+        let target = self.with_use(|entry| {
+            let (host, path) = entry.origin.as_ref()?.target();
+            Some((host.into_owned(), path.into_owned()))
+        });
+        target.unwrap_or_default()
     }
 
     /// Records the result of the last attempt, which ends now.
@@ -249,10 +232,7 @@ impl ExchangeRecord {
         let revision = self.revision().0;
 
         let facts = &self.failure;
-        let target = facts.target();
-        let (host, path) = target
-            .split_at_checked(facts.host_length.into())
-            .unwrap_or((&target, ""));
+        let (host, path) = &self.target();
         let completed = self.completed(host, outcome, seconds);
         let (policy, refusal) = self.refusal().unwrap_or_default();
         let no_setbacks = Setbacks::default();

@@ -1,6 +1,7 @@
 //! Collects data about one exchange for metrics, the access log, tails and traces. The data is
 //! written when the record is dropped, regardless of how the exchange ends.
 
+mod callers;
 mod client;
 pub(crate) mod counters;
 mod delays;
@@ -43,6 +44,7 @@ use crate::connection::Downstream;
 use crate::connection::revocation::Cause;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::RequestId;
+use crate::worker::callers::Origin;
 use crate::worker::sampler::PendingShape;
 use crate::worker::trials::Part;
 use crate::worker::uses::{Entry, Kind};
@@ -94,6 +96,8 @@ pub(crate) struct ExchangeRecord {
     pub(super) watched: Option<Rc<Watched>>,
     /// The key of the exchange's entry in the worker's [`uses`](crate::worker::uses).
     use_key: u32,
+    /// The number of tails that had started before the request.
+    earlier_tails: u64,
 }
 
 /// The fields that only the access log, tails and traces need.
@@ -180,12 +184,18 @@ impl ExchangeRecord {
         let started = time::now();
         let log = (worker.recorders.has_sinks.get() || worker.records.tails.needs_details())
             .then(|| LogFields::of(connection, request, started));
+        let method = method_label(request.method());
+        let reported = Reported::of(connection, request.headers());
+        let origin = Origin::new(reported.client(connection), method);
         Box::new(ExchangeRecord {
             started,
-            use_key: worker.uses.add(Some(connection), Kind::Request, started),
-            method: method_label(request.method()),
+            use_key: worker
+                .uses
+                .add(Some(connection), Some(origin), Kind::Request, started),
+            earlier_tails: worker.records.tails.started(),
+            method,
             version: request.version(),
-            reported: Reported::of(connection, request.headers()),
+            reported,
             status: StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
             rule: None,
             service: None,
@@ -223,7 +233,10 @@ impl ExchangeRecord {
         let mut record =
             ExchangeRecord::begin(connection, &request, HeaderSet::of(request.headers()));
         record.is_background = true;
-        record.with_use(|entry| entry.note_match(matched));
+        record.with_use(|entry| {
+            entry.origin = None;
+            entry.note_match(matched);
+        });
         record
     }
 
@@ -241,7 +254,12 @@ impl ExchangeRecord {
         normal_path: Option<&str>,
     ) {
         let path = head.uri.path();
-        self.failure.set_target(host, path);
+        self.with_use(|entry| {
+            entry
+                .origin
+                .iter_mut()
+                .for_each(|origin| origin.set_target(host, path))
+        });
         if let Some(log) = &mut self.log {
             log.host = host.to_owned();
             self.follow_listener(host, normal_path.unwrap_or(path), &head.headers);
@@ -457,9 +475,8 @@ impl Drop for ExchangeRecord {
         let worker = connection.worker();
         let duration = self.seconds();
         worker.metrics.requests_active.dec();
-        worker.uses.remove(self.use_key);
         if self.is_background {
-            return;
+            return worker.uses.remove(self.use_key);
         }
         if connection.is_stalled() && self.error.is_none() {
             self.note_stall();
@@ -485,14 +502,15 @@ impl Drop for ExchangeRecord {
             self.note_pressure(outcome, duration);
             self.keep(outcome, duration);
         }
+        if worker.records.callers.is_enabled() {
+            self.count_caller(outcome, duration);
+        }
         if let Some(fields) = self.log.take() {
             self.write_entry(fields, outcome, duration);
         } else if worker.records.tails.is_active() {
-            worker
-                .records
-                .tails
-                .skip(&self.completed("", outcome, duration));
+            self.tail_without_details(outcome, duration);
         }
+        worker.uses.remove(self.use_key);
         connection.end_exchange();
     }
 }

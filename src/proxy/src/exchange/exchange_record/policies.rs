@@ -65,6 +65,12 @@ impl ExchangeRecord {
             uses.note(&consumer.name, &caller.credential);
             self.note_consumer(&consumer.name);
             self.failure.consumer = Some(consumer.name.clone());
+            self.with_use(|entry| {
+                entry
+                    .origin
+                    .iter_mut()
+                    .for_each(|origin| origin.consumer = Some(consumer.name.clone()))
+            });
         }
         if let Some(log) = &mut self.log {
             log.consumer = caller

@@ -73,6 +73,9 @@ impl Exchange<'_> {
             }
         };
         self.note_passed(routed, chain, head, &mut passed);
+        for (policy, section) in &passed.unrefused {
+            self.record.note_unrefused(table, policy, section.as_str());
+        }
         if !passed.places.is_empty() {
             self.record
                 .keep_caller_places(std::mem::take(&mut passed.places));
@@ -216,6 +219,9 @@ impl Exchange<'_> {
     ) -> Early {
         let record = &mut self.record;
         record.note_refusal(&refusal);
+        if matches!(refusal.reason, Reason::Blocked) {
+            return record.refuse_blocked().into();
+        }
         if matches!(refusal.reason, Reason::Forbidden { is_nobody: false })
             && let Some(policy) = routed.matched.snapshot.policy(&refusal.policy)
             && let Some(rules) = &policy.spec.access

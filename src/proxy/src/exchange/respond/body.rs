@@ -399,6 +399,7 @@ impl ResponseBody {
             _ if !is_open || !matches!(self.trailers, Trailers::OfGrpc) => None,
             BodyError::Deadline => Some(grpc::late()),
             BodyError::Ended(cause @ Cause::Revoked) => Some(grpc::unauthenticated(cause.text())),
+            BodyError::Ended(cause @ Cause::Blocked) => Some(grpc::permission_denied(cause.text())),
             BodyError::Ended(cause) => Some(grpc::unavailable(cause.text())),
             _ => None,
         };

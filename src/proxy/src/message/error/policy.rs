@@ -26,6 +26,14 @@ impl ProxyError {
         ProxyError::new(StatusCode::FORBIDDEN, "http_request_denied", detail)
     }
 
+    pub(crate) fn blocked() -> ProxyError {
+        ProxyError::new(
+            StatusCode::FORBIDDEN,
+            "http_request_denied",
+            "the caller is blocked",
+        )
+    }
+
     pub(crate) fn unauthorized(detail: &'static str) -> ProxyError {
         ProxyError::new(StatusCode::UNAUTHORIZED, "http_request_denied", detail)
     }
@@ -39,6 +47,7 @@ impl ProxyError {
             Reason::Missing => ProxyError::configuration(format!(
                 "policy {policy} does not exist or cannot be used"
             )),
+            Reason::Blocked => ProxyError::blocked(),
             Reason::Address(_) => {
                 denied(StatusCode::FORBIDDEN, "the client's address is not allowed")
             }

@@ -20,6 +20,7 @@ use super::crowd::Seat;
 use super::limits::{self, Permits};
 use super::socket::{self, Ends};
 use super::{Port, SWEEP_INTERVAL, loops, spreads};
+use crate::connection::revocation::Cause;
 use crate::exchange::forward::overload::note_outcome;
 use crate::stream::Client;
 use crate::stream::connect::{AdmittedStream, admit_client, choose_endpoint};
@@ -417,7 +418,10 @@ pub(super) fn sweep(port: &Port) {
             _ => {}
         }
         let has_lost = || open.has_lost_endpoint(&worker.upstreams, &table);
-        if !has_route || open.counted.with(|entry| entry.is_drained) {
+        let cause = open.counted.with(|entry| entry.ended_for);
+        if cause == Some(Cause::Blocked) {
+            Some(Ending::Blocked)
+        } else if !has_route || cause.is_some() {
             Some(Ending::Drained)
         } else if *lost
             .entry(Rc::as_ptr(&open.endpoint))

@@ -139,6 +139,18 @@ fn a_client_that_stops_reading_or_sending_loses_its_place_only_if_others_wait() 
         assert_eq!(gateway.usage("s").open, 2);
 
         let mut other = gateway.enter("/other", "");
+        let waits = Vec::from_iter(
+            gateway
+                .open_requests()
+                .iter()
+                .map(|open| open.awaiting.as_str()),
+        );
+        let side = if request == upload {
+            "upload"
+        } else {
+            "download"
+        };
+        assert_eq!(waits, [side, side, "queue"]);
         pass_until("the place is free", || gateway.usage("s").waiting == 0);
         assert_eq!(status(&other.response()), 200);
         assert!(!gateway.has_metric("raftgate_slow_clients_total 0"));

@@ -491,3 +491,15 @@ fn an_option_ends_the_connections_of_an_endpoint_that_is_removed_or_unhealthy() 
         .with_label_values(&["TCPRoute", "r", "s", "endpoint_down"]);
     pass_until("the end", || ended.get() > 1);
 }
+
+#[test]
+fn a_block_ends_a_connection_and_refuses_the_next() {
+    let mut gateway = Gateway::tcp(ListenerOptions::default());
+    let _backend = gateway.put_greeting("one");
+    gateway.put_tcp_route("r", "[{name: one}]", &[]);
+    let mut open = gateway.connect();
+    assert_eq!(open.until(";"), "one;");
+    gateway.block("/127.0.0.1", Duration::from_secs(600));
+    assert_eq!(passing(|| open.until(";")), "");
+    assert_eq!(gateway.greeting(), "");
+}

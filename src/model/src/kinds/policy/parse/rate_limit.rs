@@ -38,6 +38,7 @@ pub(crate) fn rate_limit(cursor: &Cursor<'_>, report: &mut Report) -> Option<Rat
         self::quota(&group.object(report)?, per, report)
     });
     Some(RateLimit {
+        is_report_only: object.boolean("reportOnly", report)?,
         quota: quota?,
         per: per?,
         by: by?,
