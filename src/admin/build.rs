@@ -1,4 +1,4 @@
-//! Lists the console's files, which are embedded as they are.
+//! Lists the console's files for embedding. The scripts lose their comments, which are a sixth of the download.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -14,11 +14,31 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut entries = String::new();
     for path in paths {
         let name = path.strip_prefix(CONSOLE)?;
-        let source = format!("concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/\", {path:?})");
-        writeln!(entries, "({name:?}, include_bytes!({source})),")?;
+        let mut text = fs::read_to_string(&path)?;
+        if path.extension().is_some_and(|extension| extension == "js") {
+            text = without_comments(&text);
+        }
+        writeln!(entries, "({name:?}, {text:?}.as_bytes()),")?;
     }
     let list = Path::new(&env::var("OUT_DIR")?).join("console_files.rs");
     Ok(fs::write(list, format!("&[{entries}]"))?)
+}
+
+/// Empties the lines that have only a comment, so that the line numbers in a browser's errors stay right.
+fn without_comments(script: &str) -> String {
+    let mut is_in_block = false;
+    let mut rest = String::new();
+    for line in script.lines() {
+        let text = line.trim();
+        is_in_block |= text == "/**";
+        let is_one_line = text.starts_with("/**") && text.find("*/") == Some(text.len() - 2);
+        if !(is_in_block || is_one_line || text.starts_with("//")) {
+            rest += line;
+        }
+        is_in_block &= text != "*/";
+        rest.push('\n');
+    }
+    rest
 }
 
 fn web_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
