@@ -1,9 +1,13 @@
 //! Declares the admin API's queries to the members. `responder` builds the reports.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 
 use raftgate_api::{AuditGap as Gap, NodePorts, ServiceEndpoints};
-use raftgate_model::Revision;
+use raftgate_model::{Name, Revision};
+use raftgate_observe::callers::open::{OpenQuery, OpenReport};
+use raftgate_observe::callers::unrefused::UnrefusedReport;
+use raftgate_observe::callers::{By, CallerReport};
 use raftgate_observe::kept::KeptQuery;
 use raftgate_observe::{
     AuditEntry, Counts, CredentialUses, ErrorGroup, Range, RequesterFilter, RouteFilter, TailFilter,
@@ -43,6 +47,16 @@ raftgate_controllers::queries! {
     pub(crate) Consumer(String) -> CredentialUses;
     /// Requests the shapes of recent requests.
     pub(crate) Shapes(ShapeQuery) -> Samples;
+    /// Requests the largest callers.
+    pub(crate) Callers(By, RouteFilter) -> CallerReport;
+    /// Requests the oldest requests in progress.
+    pub(crate) OpenRequests(OpenQuery) -> OpenReport;
+    /// Requests the counts of the `reportOnly` sections in a policy's version.
+    pub(crate) Unrefused(Name, Revision) -> Option<UnrefusedReport>;
+    /// Requests the IDs and hits of the blocks that have any.
+    pub(crate) BlockHits -> Vec<(String, u64)>;
+    /// Requests the networks of proxies, and whether each is trusted.
+    pub(crate) Proxies -> Vec<(IpAddr, u8, bool)>;
     /// Requests the names in `files.roots`.
     pub(crate) Roots -> Vec<String>;
     /// Requests the revision that the member holds, if any.

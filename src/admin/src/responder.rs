@@ -14,9 +14,9 @@ use raftgate_model::Name;
 use raftgate_raft::Inspector;
 use tokio::runtime::Handle;
 
-use crate::handlers::endpoints;
 use crate::handlers::overview::report::NodeReport;
-use crate::handlers::overview::{ports, requests};
+use crate::handlers::overview::{callers, ports, requests};
+use crate::handlers::{blocks, endpoints};
 use crate::protocol::render::now;
 use crate::queries::*;
 use crate::{Phase, Shared, drains};
@@ -43,6 +43,16 @@ pub(crate) async fn report(shared: Weak<Shared>, query: Bytes) -> RawReport {
             let member = drains::member(shared);
             query
                 .respond_later(|Probe(order)| order.follow(&member))
+                .await
+        }
+        Callers::NAME => {
+            query
+                .respond_later(|Callers(by, filter)| callers::of_this_node(shared, by, filter))
+                .await
+        }
+        OpenRequests::NAME => {
+            query
+                .respond_later(|OpenRequests(wanted)| callers::open_on_this_node(shared, wanted))
                 .await
         }
         _ => immediate_report(shared, query),
@@ -90,6 +100,10 @@ fn immediate_report(shared: &Shared, query: Received) -> RawReport {
         Suspects::NAME => query.respond(|Suspects| Ok(shared.judge.suspects())),
         Rivals::NAME => query.respond(|Rivals(revision)| Ok(shared.judge.rivals(revision))),
         Evidence::NAME => query.respond(|Evidence(revisions)| shared.judge.evidence(&revisions)),
+        Unrefused::NAME => query
+            .respond(|Unrefused(policy, revision)| Ok(records.unrefused.report(&policy, revision))),
+        BlockHits::NAME => query.respond(|BlockHits| Ok(blocks::own_hits(shared))),
+        Proxies::NAME => query.respond(|Proxies| Ok(blocks::own_proxies(shared))),
         Held::NAME => query.respond(|Held| Ok(shared.admin.live.held())),
         Zone::NAME => query.respond(|Zone| Ok(shared.admin.served_zone())),
         Requests::NAME => {

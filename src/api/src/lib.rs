@@ -16,6 +16,8 @@
 
 mod access;
 mod advice;
+mod blocks;
+mod callers;
 mod certificates;
 mod cluster;
 pub mod documents;
@@ -51,6 +53,8 @@ use serde::{Deserializer, forward_to_deserialize_any};
 
 pub use self::access::*;
 pub use self::advice::*;
+pub use self::blocks::*;
+pub use self::callers::*;
 pub use self::certificates::*;
 pub use self::cluster::*;
 pub use self::drains::*;

@@ -222,6 +222,8 @@ pub struct RouteTraffic {
     pub name: String,
     /// The route's first host and path. Empty if the route no longer exists.
     pub r#match: String,
+    /// The number of the route's rules. With several, `match` describes only some of the requests.
+    pub rules: usize,
     /// The last 30 to 40 seconds.
     pub recent: Figures,
     /// The requests per second in each of `slots`. Empty after the first ten routes.

@@ -13,6 +13,7 @@ use axum::response::Response;
 use parking_lot::{Mutex, MutexGuard};
 use raftgate_api::AuditGap;
 use raftgate_model::access::AccessChange;
+use raftgate_model::block::Target;
 use raftgate_model::secret_text::masked;
 use raftgate_model::{CommandBody, Operation, Outcome};
 use raftgate_observe::{AuditEntry, AuditLog, CounterVec, LogThrottle};
@@ -122,7 +123,10 @@ impl Audit {
             trail,
             address,
             is_recorded: is_write(request)
-                || matches!(path, "/v1/backup" | "/v1/tail" | "/v1/requests"),
+                || matches!(
+                    path,
+                    "/v1/backup" | "/v1/tail" | "/v1/requests" | "/v1/open-requests"
+                ),
             may_renew: request.method() == http::Method::PUT && path.contains("/endpoints/"),
         }
     }
@@ -224,6 +228,20 @@ impl Trail {
     /// Records the resource of a command that names none itself.
     pub(crate) fn resource(&self, kind: raftgate_model::Kind, name: &str) {
         self.facts().entry.resources.push(format!("{kind}/{name}"));
+    }
+
+    /// Records the callers that the call blocks or unblocks.
+    pub(crate) fn blocks<'a>(&self, targets: impl ExactSizeIterator<Item = &'a Target>) {
+        let entry = &mut self.facts().entry;
+        entry.more_resources = targets
+            .len()
+            .checked_sub(RESOURCES_MAX)
+            .filter(|more| *more > 0);
+        entry.resources.extend(
+            targets
+                .take(RESOURCES_MAX)
+                .map(|target| format!("Block/{target}")),
+        );
     }
 
     /// Records the trial that the call starts or ends.

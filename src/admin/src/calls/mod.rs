@@ -5,6 +5,7 @@
 
 mod access;
 mod advice;
+mod callers;
 mod certificates;
 mod drains;
 mod entry;

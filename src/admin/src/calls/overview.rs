@@ -11,7 +11,7 @@ use crate::handlers::overview::{audit, recent, requests, status, tail, traffic};
 use crate::handlers::{route_path, search};
 use crate::protocol::query::PAGE_ITEMS_MAX;
 
-const ROUTE_FILTERS: [Parameter; 2] = [
+pub(super) const ROUTE_FILTERS: [Parameter; 2] = [
     query(
         "route",
         Values::Name,
@@ -23,12 +23,13 @@ const ROUTE_FILTERS: [Parameter; 2] = [
         "Selects only the requests to this service.",
     ),
 ];
+pub(super) const NODE: Parameter = query(
+    "node",
+    Values::AtLeast(1),
+    "Selects only the requests of this member.",
+);
 const TRAFFIC: [Parameter; 4] = [
-    query(
-        "node",
-        Values::AtLeast(1),
-        "Selects only the requests of this member.",
-    ),
+    NODE,
     query(
         "range",
         Values::Choice(&["5m", "1h", "24h"]),
@@ -58,7 +59,7 @@ const KEPT: [Parameter; 2] = [
     ),
 ];
 
-const REQUEST_FILTERS: [Parameter; 6] = [
+pub(super) const REQUEST_FILTERS: [Parameter; 6] = [
     query(
         "id",
         Values::Text,

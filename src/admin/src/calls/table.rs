@@ -34,6 +34,7 @@ pub(super) fn entries() -> Vec<Entry> {
         super::upkeep::entries,
         super::trials::entries,
         overview::entries,
+        super::callers::entries,
         access::entries,
         cluster,
         node,

@@ -14,7 +14,9 @@ use raftgate_model::path::{EscapedSlashes, escaped_for_clients, normalize};
 use raftgate_model::purge::{Purge, Selector};
 use raftgate_model::spec::FieldError;
 use raftgate_model::trial::Running;
-use raftgate_model::{Kind, Name, Operation, ResourceKey, State, Stored as _, hostname};
+use raftgate_model::{
+    CommandBody, Kind, Name, Operation, ResourceKey, State, StatusChanges, Stored as _, hostname,
+};
 use raftgate_observe::NOT_STORED;
 use raftgate_table::trial::TrialTable;
 use raftgate_table::{CompiledRule, Snapshot};
@@ -28,7 +30,8 @@ use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, now, ok_at};
 use crate::protocol::target::Segments;
 use crate::queries;
-use crate::write::proposal::write_status;
+use crate::write::failure::Shape;
+use crate::write::proposal::{propose, result_of};
 use crate::write::write_result::Served;
 
 const URL_BYTES_MAX: usize = 2048;
@@ -277,16 +280,29 @@ fn host_and_target(url: &str, field: &str) -> Result<(Option<String>, String), F
     ))
 }
 
-/// Writes the documents. With `wait=live`, a silent ephemeral node counts as a failure, because it
-/// may still serve clients.
 async fn commit(
     shared: &Shared,
     call: &Call,
     documents: Vec<(String, Option<Bytes>)>,
     warnings: Vec<String>,
 ) -> Reply {
+    let changes = StatusChanges {
+        term: None,
+        documents,
+    };
+    commit_command(shared, call, CommandBody::ChangeStatus(changes), warnings).await
+}
+
+/// Proposes a change of status documents. With `wait=live`, a silent ephemeral node counts as a failure, because it
+/// may still serve clients.
+pub(super) async fn commit_command(
+    shared: &Shared,
+    call: &Call,
+    command: CommandBody,
+    warnings: Vec<String>,
+) -> Reply {
     let waits = call.parameters.choice("wait", "live", "commit")?;
-    let revision = write_status(shared, call, documents).await?;
+    let revision = result_of(propose(shared, call, command).await?, Shape::Single)?.revision;
     let mut body = api::Invalidation {
         warnings,
         ..api::Invalidation::default()

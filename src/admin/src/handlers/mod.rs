@@ -4,6 +4,7 @@
 pub(super) mod accounts;
 pub(crate) mod advice;
 pub(super) mod backup;
+pub(super) mod blocks;
 pub(super) mod certificates;
 pub(super) mod config_document;
 pub(super) mod config_reader;

@@ -65,9 +65,16 @@ pub(super) fn sections(spec: &PolicySpec) -> Vec<(&'static str, String)> {
         ("compression", words(compression.is_some(), "compression")),
         ("errorPages", words(!error_pages.is_empty(), "error pages")),
     ];
+    let suffix = |name| {
+        if spec.report_only_sections().contains(&name) {
+            " (report only)"
+        } else {
+            ""
+        }
+    };
     sections
         .into_iter()
-        .filter_map(|(name, text)| Some((name, text?)))
+        .filter_map(|(name, text)| Some((name, text? + suffix(name))))
         .collect()
 }
 

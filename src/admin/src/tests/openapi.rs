@@ -78,6 +78,15 @@ async fn every_described_response_of_every_call_occurs() {
             "POST /v1/logouts?wait=live",
             json!({"policy": "b", "subject": "ada"}),
         ),
+        (
+            "POST /v1/blocks",
+            json!({"addresses": ["192.0.2.0/24"], "for": "1h"}),
+        ),
+        ("GET /v1/blocks", json!(null)),
+        ("POST /v1/unblocks", json!({"addresses": ["192.0.2.0/24"]})),
+        ("GET /v1/callers?by=consumer", json!(null)),
+        ("GET /v1/open-requests", json!(null)),
+        ("GET /v1/policies/b/report", json!(null)),
         ("POST /v1/purges", json!({"route": "a", "prefix": "/a"})),
         (
             "POST /v1/dismissals",

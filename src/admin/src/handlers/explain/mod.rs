@@ -42,6 +42,7 @@ use crate::protocol::render::{Reply, ok_at, sorted, system_time};
 
 const PASSED_ON: &str =
     "a TLS listener takes the new connections for this host; try the URL with tls://";
+const BLOCKED: &str = "the client's address is blocked; see `raftgate block --list`";
 const ONLY_FOR_LOGINS: &str = "the gateway accepts only the return from a login at this path";
 
 /// `POST /v1/explain`
@@ -76,12 +77,19 @@ pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> 
     let sharing: Vec<_> = sharing.cloned().collect();
     let is_passed_on = snapshot.stream_listener(&sharing, &question.host).is_some();
     let is_login_path = snapshot.has_logins() && question.path == CALLBACK_PATH;
+    let routes = question.listener.routes();
+    let mut explanation = snapshot.explain_among(routes, &view);
+    let route = explanation
+        .outcome
+        .as_ref()
+        .and_then(|outcome| Name::in_effect(&outcome.route).ok());
+    let client = question.client().unwrap_or(question.source);
+    let block = snapshot.blocks().of_address(client, route.as_ref());
     let refusal = is_passed_on
         .then_some((StatusCode::MISDIRECTED_REQUEST, PASSED_ON))
         .or(question.refusal())
+        .or(block.map(|_| (StatusCode::FORBIDDEN, BLOCKED)))
         .or(is_login_path.then_some((StatusCode::BAD_REQUEST, ONLY_FOR_LOGINS)));
-    let routes = question.listener.routes();
-    let mut explanation = snapshot.explain_among(routes, &view);
     let redirect = https::listener_redirect(&snapshot, &question).filter(|_| refusal.is_none());
     let refusal = refusal.or(of_body
         .filter(|_| redirect.is_none())

@@ -75,7 +75,15 @@ pub(super) async fn explain(
         .role
         .stream
         .map_or(Kind::TcpRoute, StreamMode::route_kind);
-    if let Some((matched, pattern)) = snapshot.find_stream(&listener, &host) {
+    let found = snapshot.find_stream(&listener, &host);
+    let source = source(&fields).map_err(invalid)?;
+    let route = found.as_ref().map(|(matched, _)| &matched.rule.route);
+    if snapshot.blocks().of_address(source, route).is_some() {
+        report.refused = Some(api::Refusal {
+            status: 403,
+            detail: super::BLOCKED.to_owned(),
+        });
+    } else if let Some((matched, pattern)) = found {
         let rule = &matched.rule.rule;
         report.outcome = Some(api::Candidate {
             kind: kind.to_string(),
@@ -93,7 +101,7 @@ pub(super) async fn explain(
         let connection = Connection {
             matched: &matched,
             host: &host,
-            client: source(&fields).map_err(invalid)?,
+            client: source,
         };
         let steps = connection.explain(&chain, &shared.checks).await;
         report.policies = policy_steps(steps, &chain, service.as_slice(), listener.name());

@@ -5,6 +5,7 @@
 //! needed, and no query is sent unless a client is waiting for it.
 
 pub(crate) mod audit;
+pub(crate) mod callers;
 mod certificate_problems;
 mod cluster_problems;
 mod expiry;

@@ -75,10 +75,12 @@ pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
     let table = shared.admin.live.load();
     let routes = routes.into_iter().map(|((kind, name), counts)| {
         let history = series.next().into_iter().flat_map(Series::into_values);
+        let (r#match, rules) = first_match(&table, kind, name).unwrap_or_default();
         api::RouteTraffic {
             kind: kind.to_owned(),
             name: name.to_owned(),
-            r#match: first_match(&table, kind, name).unwrap_or_default(),
+            r#match,
+            rules,
             recent: figures_with(&counts, by_route.get(name).copied().unwrap_or_default()),
             rates: history.map(|counts| counts.rate()).collect(),
         }
@@ -142,7 +144,7 @@ fn range(call: &Call) -> Result<Range, Problem> {
 }
 
 /// Returns the members that the parameter `node` excludes.
-fn other_nodes(shared: &Shared, call: &Call) -> Result<Vec<NodeId>, Problem> {
+pub(super) fn other_nodes(shared: &Shared, call: &Call) -> Result<Vec<NodeId>, Problem> {
     if call.parameters.get("node").is_none() {
         return Ok(Vec::new());
     }
@@ -252,8 +254,8 @@ fn slot_time(seconds: u64) -> String {
     time(Timestamp(seconds.saturating_mul(1000)))
 }
 
-/// Returns a route's first host and path.
-fn first_match(table: &Snapshot, kind: &str, name: &str) -> Option<String> {
+/// Returns a route's first host and path, and the number of its rules.
+fn first_match(table: &Snapshot, kind: &str, name: &str) -> Option<(String, usize)> {
     let key = ResourceKey::new(kind.parse().ok()?, Name::in_effect(name).ok()?);
     if key.kind.is_stream_route() {
         let (_, rule) = table.stream_routes().find(|(other, _)| **other == key)?;
@@ -261,13 +263,20 @@ fn first_match(table: &Snapshot, kind: &str, name: &str) -> Option<String> {
             .hostnames()
             .next()
             .or(rule.listeners().first().map(|name| &**name));
-        return Some(format!(
-            "{} {}",
-            kind.trim_end_matches("Route"),
-            place.unwrap_or("*")
+        return Some((
+            format!(
+                "{} {}",
+                kind.trim_end_matches("Route"),
+                place.unwrap_or("*")
+            ),
+            1,
         ));
     }
-    let rule = table.rules_of(&key)?.first()?;
+    let rules = table.rules_of(&key)?;
+    let rule = rules.first()?;
     let host = rule.hostnames().next().unwrap_or_default();
-    Some(format!("{host}{}", rule.rule.matches.first()?.path.value))
+    Some((
+        format!("{host}{}", rule.rule.matches.first()?.path.value),
+        rules.len(),
+    ))
 }

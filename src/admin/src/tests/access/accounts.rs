@@ -15,7 +15,9 @@ fn allowed(method: &str, path: &str) -> &'static str {
         _ if !is_of("/v1/") => "nobody metrics endpoints viewer editor admin",
         _ if is_of("/v1/acc") || is_of("/v1/cluster/") => "admin",
         (_, "/v1/backup" | "/v1/note" | "/v1/audit") => "admin",
-        (_, "/v1/tail" | "/v1/requests") => "editor admin",
+        (_, "/v1/tail" | "/v1/requests" | "/v1/open-requests" | "/v1/callers" | "/v1/blocks") => {
+            "editor admin"
+        }
         ("GET", _) if path.ends_with("/endpoints") => "endpoints viewer editor admin",
         _ if path.contains("/endpoints/") || path == "/v1/drains" => "endpoints editor admin",
         ("GET", _) | (_, "/v1/explain") => "viewer editor admin",
