@@ -41,6 +41,7 @@ mod harness;
 mod health;
 mod https;
 mod impact;
+mod incidents;
 mod issuers;
 mod key_types;
 mod listeners;

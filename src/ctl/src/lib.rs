@@ -58,7 +58,7 @@ pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
     exit_status(boxed_dispatch(&connection, command).await, &secrets)
 }
 
-/// Shows the traffic, endpoints and errors of a route or service, and returns the exit status.
+/// Shows the current state of a route, a service or a policy, and returns the exit status.
 pub async fn describe_resource(connection: Connection, kind: &str, name: &str) -> ExitCode {
     let shown = async {
         observe::describe::run(&Client::new(&connection)?, kind, name).await?;
@@ -283,9 +283,18 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         } => observe::status::run(&client, output, check, notices).await,
         ClientCommand::Top(arguments) => observe::top::run(&client, arguments).await,
         ClientCommand::Tail(arguments) => observe::tail::run(&client, arguments).await,
-        ClientCommand::Requests { arguments, since } => {
-            observe::requests::run(&client, &arguments, since).await
+        ClientCommand::Block(arguments) => observe::blocks::block(&client, &arguments).await,
+        ClientCommand::Unblock(arguments) => {
+            observe::blocks::unblock(&client, &arguments.callers).await
         }
+        ClientCommand::Requests {
+            arguments,
+            open: true,
+            ..
+        } => observe::callers::open(&client, &arguments).await,
+        ClientCommand::Requests {
+            arguments, since, ..
+        } => observe::requests::run(&client, &arguments, since).await,
         ClientCommand::Backup { file, local } => cluster::backup::run(&client, &file, local).await,
         ClientCommand::Cluster(command) => cluster::upkeep::run(&client, connection, command).await,
         ClientCommand::Access(command) => access::run(&client, &command).await,

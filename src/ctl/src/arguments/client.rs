@@ -98,7 +98,7 @@ pub enum ClientCommand {
         #[arg(long, requires = "check")]
         notices: bool,
     },
-    /// Show the busiest routes of all nodes, until Ctrl-C
+    /// Show the busiest routes or callers of all nodes, until Ctrl-C
     Top(TopArguments),
     /// Print the requests that all nodes handle, for up to 10 minutes
     Tail(RequestArguments),
@@ -112,7 +112,14 @@ pub enum ClientCommand {
         /// Show only the requests of this last period, such as 10m [default: 24h]
         #[arg(long, value_name = "DURATION")]
         since: Option<String>,
+        /// Show the requests in progress instead, oldest first, and what they wait for
+        #[arg(long, conflicts_with_all = ["since", "id", "status"])]
+        open: bool,
     },
+    /// Refuse the requests of addresses or consumers on all nodes for some time, or list the blocks
+    Block(super::BlockArguments),
+    /// End the blocks of addresses or consumers
+    Unblock(super::UnblockArguments),
     /// Show the history of changes
     History {
         /// Revision to show, or two revisions to compare [default: the latest revisions]
@@ -246,6 +253,7 @@ impl ClientCommand {
                 | ClientCommand::Verify { .. }
                 | ClientCommand::Tail(_)
                 | ClientCommand::Requests { .. }
+                | ClientCommand::Block(super::BlockArguments { list: true, .. })
                 | ClientCommand::Watch { .. }
                 | ClientCommand::Trial(
                     super::TrialCommand::List { .. } | super::TrialCommand::Show { .. }

@@ -13,7 +13,7 @@ const GROUPS: [(&str, &str); 8] = [
     ),
     (
         "Observe and control traffic",
-        "status requests top tail explain watch usage cache logout",
+        "status requests top tail block unblock explain watch usage cache logout",
     ),
     (
         "Run the cluster",

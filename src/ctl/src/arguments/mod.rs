@@ -1,6 +1,7 @@
 //! The command-line arguments and their help texts.
 
 mod access;
+mod blocks;
 mod certificate;
 mod certs;
 mod client;
@@ -31,6 +32,7 @@ pub use compare::CompareArguments;
 use raftgate_model::secret_text::HIDDEN;
 
 pub use self::access::*;
+pub use self::blocks::*;
 pub use self::certificate::*;
 pub use self::certs::*;
 pub use self::client::*;
@@ -270,7 +272,7 @@ pub enum Command {
     Init(InitArguments),
     /// Validate a node's configuration, resource files or a backup, without a running node
     Check(CheckArguments),
-    /// Show the documentation of a kind, a field or a finding, or the state of a route or service
+    /// Show the documentation of a kind, a field or a finding, or the state of a route, service or policy
     Describe(DescribeArguments),
     /// Print the JSON Schema of resource files, for editors and validators
     Schema,
@@ -349,7 +351,7 @@ pub struct DescribeArguments {
     /// Kind, field or code, such as `route.rules.matches` or `guard-lost` [default: list the kinds]
     #[arg(value_name = "KIND[.FIELD]")]
     pub path: Option<String>,
-    /// A route or service, to show its traffic, endpoints and errors instead; connects like `get`
+    /// A route, service or policy, to show its current state instead; connects like `get`
     pub name: Option<String>,
     /// List the nested fields at every depth, without their descriptions
     #[arg(long, short, requires = "path", conflicts_with = "name")]

@@ -1,6 +1,6 @@
 //! Arguments of the commands that show the traffic of all nodes.
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use super::client::Output;
 
@@ -15,19 +15,33 @@ pub struct RouteFilterArguments {
     pub service: Option<String>,
 }
 
+/// The things that `top` ranks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum TopKind {
+    /// The routes
+    Route,
+    /// The authenticated consumers
+    Consumer,
+    /// The clients' addresses
+    Address,
+}
+
 /// Flags of `top`.
 #[derive(Debug, Args)]
 pub struct TopArguments {
+    /// The things to rank
+    #[arg(long, value_enum, default_value_t = TopKind::Route)]
+    pub by: TopKind,
     /// The filters
     #[command(flatten)]
     pub filter: RouteFilterArguments,
     /// Consider only the requests of this node
     #[arg(long, value_name = "ID")]
     pub node: Option<u64>,
-    /// Put the routes with the most 5xx responses first
+    /// Put the routes with the most 5xx responses first, or the callers with the most refused and failed requests
     #[arg(long)]
     pub errors: bool,
-    /// Maximum number of routes to show
+    /// Maximum number of routes or callers to show
     #[arg(long, short = 'n', value_name = "N", default_value_t = 20, value_parser =
         clap::value_parser!(u16).range(1..=1000))]
     pub limit: u16,

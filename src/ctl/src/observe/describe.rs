@@ -1,4 +1,4 @@
-//! The command `describe KIND NAME`, which shows the current state of a route or a service.
+//! The command `describe KIND NAME`, which shows the current state of a route, a service or a policy.
 
 use anyhow::{anyhow, bail};
 use itertools::Itertools as _;
@@ -20,6 +20,7 @@ pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Res
     let mut rules = Vec::new();
     let mut hosts = Vec::new();
     let (parameter, services) = match kind {
+        Kind::Policy => return super::callers::describe_policy(client, name).await,
         Kind::Service => ("service", vec![name.to_owned()]),
         _ if kind.is_route() => {
             let path: RoutePath = client
@@ -48,8 +49,7 @@ pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Res
         }
         // The name is not repeated, because it could be a key.
         _ => bail!(
-            "only routes and services have a state to describe; run `raftgate get {typed} NAME -o \
-             yaml`"
+            "only routes, services and policies have a state to describe; run `raftgate get {typed} NAME -o yaml`"
         ),
     };
     let mut endpoints = Vec::new();

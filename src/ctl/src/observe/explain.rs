@@ -179,10 +179,11 @@ fn verdict(explanation: &Explanation) -> String {
                 it.kind,
                 styled(STRONG, &it.route)
             ),
-            None => format!(
-                "{}: the proxy closes the connection",
-                styled(BAD, "no route matches")
-            ),
+            None => {
+                let refusal = explanation.refused.as_ref();
+                let reason = refusal.map_or("no route matches", |refusal| &refusal.detail);
+                format!("{}: the proxy closes the connection", styled(BAD, reason))
+            }
         };
     }
     if let Some(Refusal { status, detail }) = &explanation.refused {

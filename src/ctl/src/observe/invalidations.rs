@@ -61,7 +61,7 @@ pub(crate) async fn purge(client: &Client, command: &CacheCommand) -> anyhow::Re
 }
 
 /// Sends an invalidation. With `skipped`, waits until all other nodes have confirmed it.
-async fn send(
+pub(super) async fn send(
     client: &Client,
     path: &str,
     body: &impl Serialize,

@@ -1,5 +1,7 @@
 //! The commands that show the traffic and the state of all nodes, and that invalidate caches and sessions.
 
+pub(crate) mod blocks;
+pub(crate) mod callers;
 pub(crate) mod describe;
 pub(crate) mod explain;
 pub(crate) mod invalidations;

@@ -15,7 +15,7 @@ use crate::output::print::{note, or_dash, out, print_or_parse, table, warning};
 /// The number of matches of an ID up to which each is shown in detail.
 const DETAILED_MAX: usize = 3;
 /// The number of characters in a request's cell, unless `--wide` is given.
-const TARGET_WIDTH: usize = 44;
+pub(super) const TARGET_WIDTH: usize = 44;
 
 /// Runs `requests`.
 pub(crate) async fn run(

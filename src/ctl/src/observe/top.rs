@@ -1,4 +1,4 @@
-//! The `top` command, which shows the busiest routes.
+//! The `top` command, which shows the busiest routes or callers.
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -6,8 +6,9 @@ use std::time::Duration;
 use raftgate_api::{Figures, Traffic};
 use tokio::time::sleep;
 
+use super::callers::print_callers;
 use super::{FIGURE_HEADINGS, figure_cells, warn_missing, with_parameters};
-use crate::arguments::{Output, TopArguments};
+use crate::arguments::{Output, TopArguments, TopKind};
 use crate::client::Client;
 use crate::output::print::{print_or_parse, table};
 
@@ -16,9 +17,19 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 /// Runs `top`. On a terminal, it refreshes until it is interrupted.
 pub(crate) async fn run(client: &Client, arguments: TopArguments) -> anyhow::Result<()> {
+    let by = match arguments.by {
+        TopKind::Route => None,
+        TopKind::Consumer => Some("consumer"),
+        TopKind::Address => Some("address"),
+    };
     let path = with_parameters(
-        "/v1/traffic",
+        if by.is_some() {
+            "/v1/callers"
+        } else {
+            "/v1/traffic"
+        },
         &[
+            ("by", by.map(str::to_owned)),
             ("route", arguments.filter.route),
             ("service", arguments.filter.service),
             ("node", arguments.node.map(|id| id.to_string())),
@@ -33,7 +44,11 @@ pub(crate) async fn run(client: &Client, arguments: TopArguments) -> anyhow::Res
         if refreshes {
             io::Write::write_all(&mut io::stdout(), CLEAR_SCREEN.as_bytes())?;
         }
-        if let Some(traffic) = print_or_parse(response, arguments.output)? {
+        if let Some(by) = by {
+            if let Some(callers) = print_or_parse(response, arguments.output)? {
+                print_callers(&by.to_uppercase(), &callers);
+            }
+        } else if let Some(traffic) = print_or_parse(response, arguments.output)? {
             print_traffic(&traffic);
         }
         if !refreshes {
@@ -50,7 +65,10 @@ fn print_traffic(traffic: &Traffic) {
     };
     let mut rows = vec![row("(total)", "", &traffic.recent)];
     let routes = traffic.routes.iter();
-    rows.extend(routes.map(|route| row(&route.name, &route.r#match, &route.recent)));
+    rows.extend(routes.map(|route| match route.rules {
+        ..=1 => row(&route.name, &route.r#match, &route.recent),
+        rules => row(&route.name, &format!("({rules} rules)"), &route.recent),
+    }));
     table(&[&["ROUTE", "MATCH"][..], &FIGURE_HEADINGS].concat(), &rows);
     warn_missing(&traffic.missing);
 }
