@@ -13,6 +13,7 @@ import { failure, notFound } from './parts/states.js';
 import { accessView } from './views/access.js';
 import { adviceView } from './views/advice.js';
 import { auditView } from './views/audit.js';
+import { callersView } from './views/callers.js';
 import { newResourceView } from './views/editor.js';
 import { explainView } from './views/explain.js';
 import { historyView } from './views/history.js';
@@ -35,6 +36,7 @@ const VIEWS = new Map([
   ['', overviewView],
   ['live', liveView],
   ['requests', requestsView],
+  ['callers', callersView],
   ['history', historyView],
   ['advice', adviceView],
   ['trials', trialsView],

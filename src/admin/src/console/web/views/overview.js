@@ -97,7 +97,7 @@ function busiest(traffic) {
   if (!traffic.routes.length) return empty('pulse', 'No route has had a request in the last 30 seconds');
   return table('Busiest routes', traffic.routes, (route) => `${route.kind}/${route.name}`, [
     { heading: 'Route', cell: (route) => resourceLink(route.kind, route.name) },
-    { heading: 'Match', class: 'code muted wide clipped', cell: (route) => route.match },
+    { heading: 'Match', class: 'code muted wide clipped', cell: (route) => (route.rules > 1 ? `${route.rules} rules` : route.match) },
     { heading: 'Trend', class: 'widest', cell: (route) => sparkline(traffic, route.rates, 'requests') },
     { heading: 'Requests/s', class: 'number', cell: (route) => rate(route.recent.rate) },
     { heading: '4xx', class: 'number', cell: ({ recent }) => [h('span.muted', `${percent(recent.clientErrorShare)}%`), origin(recent.clientErrorsOfGateway)] },

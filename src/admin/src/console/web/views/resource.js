@@ -15,6 +15,7 @@ import { isWriting, perform, reportWrite } from '../parts/notices.js';
 import { problemList, problemsOf } from '../parts/problems.js';
 import { banner, consent, failure, findings, hasPassed, loaded, verdict } from '../parts/states.js';
 import { cacheCard } from './cache.js';
+import { reportOnlyCard } from './callers.js';
 import { validityCard } from './certificates.js';
 import { editor } from './editor.js';
 import { errorCards } from './errors.js';
@@ -153,6 +154,7 @@ function summary(kind, name) {
   if (kind.name === 'Service') return [endpointsCard(name), errorCards({ service: name }), trafficCard(kind, name), users];
   if (requestFilter(kind.name, name)) return [trafficCard(kind, name), documentCard(kind, name)];
   if (kind.name === 'Consumer') return [keysCard(kind, name, !ownerOf(kind, name)), failuresCard({ consumer: name }), usageCard(name), documentCard(kind, name), users];
+  if (kind.name === 'Policy') return [reportOnlyCard(name), !isGenerated(name) && documentCard(kind, name), users];
   return [kind.name === 'Certificate' && validityCard(name), kind.name === 'Discovery' && registryCard(name), !isGenerated(name) && documentCard(kind, name), users];
 }
 

@@ -76,6 +76,7 @@ function sidebar(client) {
     item('', 'overview', 'Overview'),
     item('live', 'pulse', 'Live requests'),
     item('requests', 'warning', 'Failed requests'),
+    item('callers', 'person', 'Callers'),
     item('history', 'history', 'History'),
     item('advice', 'list', 'Advice'),
     h('p.small', 'Configuration'),
