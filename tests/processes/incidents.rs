@@ -117,13 +117,7 @@ async fn a_caller_is_found_and_blocked_on_all_nodes_across_a_restart_until_the_b
         "already blocked for longer",
     )
     .await;
-    succeeds(
-        &cluster,
-        0,
-        "unblock 127.7.0.1",
-        "127.7.0.0/24: still blocked",
-    )
-    .await;
+    fails(&cluster, "unblock 127.7.0.1", "127.7.0.0/24: still blocked").await;
     shows(
         &cluster,
         0,
@@ -176,6 +170,10 @@ async fn a_block_that_would_hit_others_is_refused_and_a_list_is_all_or_nothing()
     let file = |name| cluster.path().join(name).display().to_string();
     for (arguments, part) in [
         ("0.0.0.0/0", "large part of all addresses"),
+        (
+            &String::from_iter((11..50).map(|first| format!("{first}.0.0.0/8 "))),
+            "together cover",
+        ),
         ("::/0", "large part of all addresses"),
         ("::ffff:0.0.0.0/96", "large part of all addresses"),
         ("192.0.2.1 10.1.2.3", "10.1.2.3 includes a trusted proxy"),
@@ -212,7 +210,14 @@ async fn a_limit_is_tried_first_and_switching_back_to_that_loses_a_guard() {
         &blocks(PAGE, "yaml")[0].replace("reportOnly: true", "reportOnly: false"),
     );
     let apply = |name| format!("apply --wait -f {}", cluster.path().join(name).display());
-    succeeds(&cluster, 0, &apply("trial.yaml"), "").await;
+    let trial = format!(
+        "apply --trial=10s --if-quiet promote -f {}",
+        cluster.path().join("trial.yaml").display()
+    );
+    tokio::select! {
+        () = succeeds(&cluster, 0, &trial, "") => {}
+        () = async { loop { assert_eq!(send(&cluster, 0, CUSTOMER, "/api").await, 200); } } => {}
+    }
     eventually("the limit would refuse", || async {
         for _ in 0..20 {
             assert_eq!(send(&cluster, 0, CUSTOMER, "/api").await, 200);
@@ -282,13 +287,11 @@ async fn a_team_sees_and_blocks_only_on_its_own_routes() {
         test $(code 127.9.0.1 /other) = 404
         has 127.9.0.1 raftgate requests --open
         test "$(as shop block --list | grep -c 127.9.0.3)" = 0
-        as shop unblock 127.9.0.3 --wait
+        refused 'no such block; 127.9.0.3: a block that only' as shop unblock 127.9.0.3
         test $(code 127.9.0.3 /shop) = 403
         raftgate block --list
         curl -s -H "Authorization: Bearer $RAFTGATE_TOKEN" $RAFTGATE_SERVER/v1/audit
         raftgate block 127.9.0.1 --wait
         wait"#;
-    cluster
-        .script(script, &["no such block", "shop-*", "Block/127.9.0.1"])
-        .await;
+    cluster.script(script, &["shop-*", "Block/127.9.0.1"]).await;
 }

@@ -31,6 +31,8 @@ pub struct Listener {
     pub redirect_to_https: Option<HttpsRedirect>,
     /// The networks whose forwarding headers are trusted.
     pub trusted_proxies: Vec<(IpAddr, u8)>,
+    /// The networks that are listed as senders of PROXY headers.
+    pub proxy_protocol_from: Vec<ipnet::IpNet>,
     /// How `%2f` in a path is handled.
     pub escaped_slashes: EscapedSlashes,
 }
@@ -46,6 +48,7 @@ impl Listener {
             tls: false,
             redirect_to_https: None,
             trusted_proxies: Vec::new(),
+            proxy_protocol_from: Vec::new(),
             escaped_slashes: EscapedSlashes::Refuse,
         }
     }

@@ -408,6 +408,11 @@ fn explain(listener: &ListenerConfig) -> admin::Listener {
         tls: listener.tls.is_some(),
         redirect_to_https: listener.redirect_to_https,
         trusted_proxies: addresses::trusted_proxies(listener),
+        proxy_protocol_from: listener
+            .proxy_protocol_from
+            .clone()
+            .filter(|_| listener.proxy_protocol)
+            .unwrap_or_default(),
         escaped_slashes: listener.escaped_slashes.unwrap_or(EscapedSlashes::Refuse),
     }
 }

@@ -34,7 +34,7 @@ assert.deepEqual(await view.violations(), []);
 if (process.env.PICTURES) await view.screenshot(`${process.env.PICTURES}/callers.png`);
 
 await view.click('Unblock');
-await view.shows('The unblocking of 127.0.0.1 is live', 'No caller is blocked');
+await view.shows('The end of the block of 127.0.0.1 is live', 'No caller is blocked');
 assert.equal(await get('/'), 200);
 await view.fill('[name=name]', '0.0.0.0/0');
 await view.page.keyboard.press('Enter');

@@ -104,7 +104,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .accepts(&[WAIT])
             .body::<api::UnblockRequest>()
             .returns::<api::Invalidation>(200, "The end of the blocks is committed.")
-            .fails(&[504]),
+            .fails(&[404, 504]),
         policies
             .get(
                 "/v1/policies/{name}/report",

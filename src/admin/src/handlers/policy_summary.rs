@@ -53,7 +53,13 @@ pub(super) fn sections(spec: &PolicySpec) -> Vec<(&'static str, String)> {
                 .map(|it| format!("authorization by {}", it.service)),
         ),
         ("access", words(access.is_some(), "access rules")),
-        ("quota", words(spec.quota.is_some(), "quota")),
+        (
+            "quota",
+            spec.quota.as_ref().map(|quota| match quota.limit {
+                Some(limit) => format!("quota of {limit} per {}", quota.calendar.unit_name()),
+                None => "quota".to_owned(),
+            }),
+        ),
         ("script", words(spec.script.is_some(), "script")),
         ("cache", words(spec.cache.is_some(), "cache")),
         ("telemetry", words(spec.telemetry.is_some(), "telemetry")),

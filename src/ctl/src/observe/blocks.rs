@@ -52,7 +52,7 @@ pub(crate) async fn unblock(client: &Client, callers: &CallerArguments) -> anyho
         consumers: callers.consumers.clone(),
     };
     let action = format!(
-        "the unblocking of {}",
+        "the end of the block of {}",
         subject(&body.addresses, &body.consumers)
     );
     send(
@@ -70,13 +70,19 @@ fn addresses(callers: &CallerArguments) -> anyhow::Result<Vec<String>> {
     let mut all = callers.addresses.clone();
     for text in &all {
         let parsed = Target::network(text.trim());
-        parsed.map_err(|problem| anyhow!("{text:?}: {problem}; for a consumer, use --consumer"))?;
+        let is_name = text.starts_with(char::is_alphabetic) && !text.contains(':');
+        let hint = if is_name {
+            "; for a consumer, use --consumer"
+        } else {
+            ""
+        };
+        parsed.map_err(|problem| anyhow!("{text:?}: {problem}{hint}"))?;
     }
     if let Some(path) = &callers.file {
         let entries = read(path).and_then(|content| entries(&content));
         all.extend(entries.with_context(|| format!("cannot use the list {}", path.display()))?);
     }
-    Ok(all)
+    Ok(all.into_iter().unique().collect())
 }
 
 fn read(path: &Path) -> anyhow::Result<String> {
@@ -86,12 +92,14 @@ fn read(path: &Path) -> anyhow::Result<String> {
         Box::new(File::open(path)?)
     };
     let mut source = io::Read::take(source, FILE_BYTES_MAX);
-    let content = text::read(&mut source);
+    let mut content = Vec::new();
+    io::Read::read_to_end(&mut text::decoded(&mut source), &mut content)?;
     ensure!(
         source.limit() > 0,
         "it has {FILE_BYTES_MAX} bytes or more; split it"
     );
-    Ok(content?)
+    // A comment may be in any encoding.
+    Ok(String::from_utf8_lossy(&content).into_owned())
 }
 
 fn entries(content: &str) -> anyhow::Result<Vec<String>> {
@@ -119,10 +127,7 @@ fn subject(addresses: &[String], consumers: &[String]) -> String {
     match addresses.len() {
         ..=3 => consumers.chain(addresses.iter().cloned()).join(", "),
         _ => consumers
-            .chain([format!(
-                "{} addresses and networks",
-                addresses.iter().unique().count()
-            )])
+            .chain([format!("{} addresses and networks", addresses.len())])
             .join(", "),
     }
 }

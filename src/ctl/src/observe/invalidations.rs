@@ -77,6 +77,7 @@ pub(super) async fn send(
     };
     let members = result.members.unwrap_or_default();
     if members.is_empty() || members.iter().any(|member| !member.live) {
+        out(format!("{action} is committed"));
         return print_live(&members, skipped, action);
     }
     out(format!(

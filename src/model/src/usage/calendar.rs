@@ -46,6 +46,15 @@ impl Calendar {
         })
     }
 
+    /// Returns the length of a period as a noun.
+    pub fn unit_name(&self) -> &'static str {
+        match self.unit {
+            Unit::Hour => "hour",
+            Unit::Day => "day",
+            Unit::Month => "month",
+        }
+    }
+
     /// Returns the period that contains `time`, or an empty one beyond the year 9999.
     pub fn period(&self, time: Timestamp) -> Period {
         self.checked_period(time).unwrap_or_default()

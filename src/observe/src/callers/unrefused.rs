@@ -9,15 +9,17 @@ use serde::{Deserialize, Serialize};
 use super::heavy::Heavy;
 use super::{CallerCounts, CallerId};
 
-/// The number of policies above which the one with the oldest counts is forgotten.
-const POLICIES_MAX: usize = 1_000;
+/// The number of versions of policies above which the one that has been idle for longest is forgotten.
+const VERSIONS_MAX: usize = 1_000;
 
 #[derive(Debug)]
 struct OfPolicy {
-    revision: Revision,
     since: Timestamp,
+    latest: Timestamp,
     sections: BTreeMap<&'static str, u64>,
     callers: Heavy<CallerId, 64>,
+    /// The requests that were counted while the node kept no callers.
+    unnamed: u64,
 }
 
 /// The counts of one policy on one node.
@@ -33,9 +35,9 @@ pub struct UnrefusedReport {
     pub error: u64,
 }
 
-/// The counts of each policy's latest version.
+/// The counts of each policy's versions. A trial's version is in use next to the stored one.
 #[derive(Debug, Default)]
-pub struct Unrefused(Mutex<HashMap<Name, OfPolicy>>);
+pub struct Unrefused(Mutex<HashMap<(Name, Revision), OfPolicy>>);
 
 impl Unrefused {
     /// Counts a request against a section of the policy that `revision` has written.
@@ -47,48 +49,36 @@ impl Unrefused {
         now: Timestamp,
     ) {
         let mut all = self.0.lock();
-        if all
-            .get(policy)
-            .is_none_or(|counts| counts.revision < revision)
-        {
-            let oldest = all
-                .iter()
-                .filter(|_| all.len() >= POLICIES_MAX)
-                .min_by_key(|(_, counts)| counts.since);
-            if let Some(name) = oldest.map(|(name, _)| name.clone()) {
-                all.remove(&name);
-            }
-            let counts = OfPolicy {
-                revision,
-                since: now,
-                sections: BTreeMap::new(),
-                callers: Heavy::default(),
-            };
-            all.insert(policy.clone(), counts);
+        let key = (policy.clone(), revision);
+        if all.len() >= VERSIONS_MAX && !all.contains_key(&key) {
+            let idlest = all.iter().min_by_key(|(_, counts)| counts.latest);
+            idlest
+                .map(|(key, _)| key.clone())
+                .and_then(|key| all.remove(&key));
         }
-        if let Some(counts) = all
-            .get_mut(policy)
-            .filter(|counts| counts.revision == revision)
-        {
-            *counts.sections.entry(section).or_default() += 1;
-            if let Some(caller) = caller {
-                counts.callers.add(
-                    caller,
-                    CallerCounts {
-                        requests: 1,
-                        ..CallerCounts::default()
-                    },
-                );
-            }
+        let counts = all.entry(key).or_insert_with(|| OfPolicy {
+            since: now,
+            latest: now,
+            sections: BTreeMap::new(),
+            callers: Heavy::default(),
+            unnamed: 0,
+        });
+        counts.latest = now;
+        *counts.sections.entry(section).or_default() += 1;
+        let one = CallerCounts {
+            requests: 1,
+            ..CallerCounts::default()
+        };
+        match caller {
+            Some(caller) => counts.callers.add(caller, one),
+            None => counts.unnamed += 1,
         }
     }
 
     /// Returns the counts of the policy that `revision` has written, if it has any.
     pub fn report(&self, policy: &Name, revision: Revision) -> Option<UnrefusedReport> {
         let all = self.0.lock();
-        let counts = all
-            .get(policy)
-            .filter(|counts| counts.revision == revision)?;
+        let counts = all.get(&(policy.clone(), revision))?;
         Some(UnrefusedReport {
             since: counts.since,
             sections: counts
@@ -101,7 +91,29 @@ impl Unrefused {
                 .iter()
                 .map(|(caller, counts)| (caller.clone(), counts.requests))
                 .collect(),
-            error: counts.callers.error(),
+            error: counts.callers.error() + counts.unnamed,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_count_separately_and_a_request_without_a_caller_is_an_error() {
+        let unrefused = Unrefused::default();
+        let policy = Name::new("p").unwrap();
+        for (time, revision) in (0..).zip((10..3_000).flat_map(|other| [1, other])) {
+            unrefused.note(
+                (&policy, Revision(revision)),
+                "quota",
+                None,
+                Timestamp(time),
+            );
+        }
+        let report = unrefused.report(&policy, Revision(1)).unwrap();
+        assert_eq!((report.sections["quota"], report.error), (2_990, 2_990));
+        assert_eq!(unrefused.0.lock().len(), VERSIONS_MAX);
     }
 }

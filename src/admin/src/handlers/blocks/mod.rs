@@ -130,36 +130,47 @@ pub(crate) async fn unblock(Admitted(shared, call): Admitted, request: Request) 
             .status()
             .under(Block::PREFIX)
             .filter_map(|(text, _)| Some((text, text.parse::<BlockId>().ok()?)));
-        let (lifted, others): (Vec<_>, Vec<_>) = ids
-            .filter(|(_, id)| owns(&client, id))
-            .partition(|(_, id)| targets.contains(&id.target));
+        let (lifted, others): (Vec<_>, Vec<_>) =
+            ids.partition(|(_, id)| owns(&client, id) && targets.contains(&id.target));
         let is_active =
             |text: &str| Block::read(state.status(), text).is_some_and(|block| now() < block.until);
         let active = lifted.iter().filter(|(text, _)| is_active(text));
         let active = BTreeSet::from_iter(active.map(|(_, id)| &id.target));
-        let is_overlapping = |id: &BlockId| targets::overlaps(&targets, &id.target);
-        let remaining = others
+        let remaining = others.iter().filter(|(text, id)| {
+            targets::overlap(&targets, &id.target).is_some() && is_active(text)
+        });
+        let (own, foreign): (Vec<_>, Vec<_>) = remaining
+            .map(|(_, id)| id)
+            .partition(|id| owns(&client, id));
+        // The team learns only what its own requests show: that its caller is still refused.
+        let foreign = foreign
             .iter()
-            .filter(|(text, id)| is_overlapping(id) && is_active(text));
+            .filter(|id| id.prefixes.is_empty())
+            .filter_map(|id| targets::overlap(&targets, &id.target));
         let warnings = [
             warning(
                 targets.iter().filter(|target| !active.contains(target)),
-                "no such block; see `raftgate block --list`",
+                "no such block",
             ),
             warning(
-                remaining.map(|(_, id)| &id.target),
+                own.iter().map(|id| &id.target),
                 "still blocked, because it is a separate block",
             ),
+            warning(
+                foreign.unique(),
+                "a block that only an account without a scope can end still applies",
+            ),
         ];
+        let warnings = Vec::from_iter(warnings.into_iter().flatten());
+        if active.is_empty() {
+            return Err(Problem::not_found(warnings.join("; ")));
+        }
         let lifted = lifted.iter().map(|(text, _)| (*text).to_owned()).collect();
         let order = within_size(Order {
             lifted,
             ..Order::default()
         })?;
-        Ok((
-            order.command(),
-            Vec::from_iter(warnings.into_iter().flatten()),
-        ))
+        Ok((order.command(), warnings))
     };
     let (command, warnings) = offload(usize::MAX, plan).await?;
     commit_command(&shared, &call, command, warnings).await

@@ -17,7 +17,9 @@ use crate::{Shared, queries};
 
 /// The number of invalid entries that a response names.
 const ERRORS_MAX: usize = 20;
-const OVERRIDE: &str = "if that is intended, use --allow-broad (`allowBroad`)";
+/// The total [`breadth`] of one call, which is an eighth of IPv4.
+const BREADTH_MAX: f64 = 32.0;
+const OVERRIDE: &str = "to block it anyway, use --allow-broad (`allowBroad`)";
 
 /// Parses the callers, and adds them to the audit line.
 pub(super) fn parse(
@@ -69,9 +71,22 @@ fn overlapping(targets: &BTreeSet<Target>, network: IpNet) -> Option<&Target> {
         .filter(is_inside))
 }
 
-/// Returns true if `other` is a network that shares an address with one of `targets`.
-pub(super) fn overlaps(targets: &BTreeSet<Target>, other: &Target) -> bool {
-    matches!(other, Target::Network(network) if overlapping(targets, *network).is_some())
+/// Returns one of `targets` that has a caller in common with `other`.
+pub(super) fn overlap<'a>(targets: &'a BTreeSet<Target>, other: &Target) -> Option<&'a Target> {
+    match other {
+        Target::Network(network) => overlapping(targets, *network),
+        Target::Consumer(_) => targets.get(other),
+    }
+}
+
+/// Returns the size of a target, in units of the largest network that needs no `allowBroad`.
+fn breadth(target: &Target) -> f64 {
+    let bits = match target {
+        Target::Network(IpNet::V4(network)) => 8 - i32::from(network.prefix_len()),
+        Target::Network(IpNet::V6(network)) => 16 - i32::from(network.prefix_len()),
+        Target::Consumer(_) => return 0.0,
+    };
+    2_f64.powi(bits)
 }
 
 /// Fails for a very large network, and for one with a proxy of any responding member.
@@ -85,13 +100,11 @@ pub(super) async fn check_breadth(
             format!("{text}; {OVERRIDE}"),
         ))
     };
-    let is_huge = |target: &&Target| match target {
-        Target::Network(IpNet::V4(network)) => network.prefix_len() < 8,
-        Target::Network(IpNet::V6(network)) => network.prefix_len() < 16,
-        Target::Consumer(_) => false,
-    };
-    if let Some(network) = targets.iter().find(is_huge) {
+    if let Some(network) = targets.iter().find(|target| breadth(target) > 1.0) {
         return refusal(format!("{network} covers a large part of all addresses"));
+    }
+    if targets.iter().map(breadth).sum::<f64>() > BREADTH_MAX {
+        return refusal("the networks together cover a large part of all addresses".to_owned());
     }
     if !matches!(targets.first(), Some(Target::Network(_))) {
         return Ok(());
@@ -114,8 +127,8 @@ pub(super) async fn check_breadth(
             )
         } else {
             format!(
-                "{target} includes {address}, which seems to be a load balancer, so all its clients would be blocked; \
-                 add it to the listener's trusted proxies"
+                "{address} seems to be a load balancer, so all its clients would be blocked; add it to the listener's \
+                 trusted proxies"
             )
         });
     }
@@ -125,10 +138,14 @@ pub(super) async fn check_breadth(
 /// Returns the networks from which this node gets the requests of other clients, and whether it trusts each.
 pub(crate) fn own_proxies(shared: &Shared) -> Vec<(IpAddr, u8, bool)> {
     let listeners = shared.admin.listeners();
-    let trusted = listeners
-        .iter()
-        .flat_map(|listener| &listener.trusted_proxies);
-    let trusted = trusted.map(|(address, length)| (*address, *length, true));
+    let trusted = listeners.iter().flat_map(|listener| {
+        let balancers = listener
+            .proxy_protocol_from
+            .iter()
+            .map(|network| (network.addr(), network.prefix_len()));
+        listener.trusted_proxies.iter().copied().chain(balancers)
+    });
+    let trusted = trusted.map(|(address, length)| (address, length, true));
     let claims = shared.admin.live.troubles().claims().into_iter();
     let suspected = claims.map(|[peer, _]| (peer, IpNet::from(peer).prefix_len(), false));
     trusted.chain(suspected).unique().collect()

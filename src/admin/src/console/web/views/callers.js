@@ -25,7 +25,7 @@ async function change(path, { kind, name, message, ...rest }) {
   /** @type {Api['Invalidation']} */
   const { live, members, warnings } = await call(`${path}?wait=live`, { method: 'POST', json, message });
   const late = (members ?? []).filter((member) => !member.live).map((member) => `node ${member.id}`);
-  const action = `The ${path === 'blocks' ? 'block' : 'unblocking'} of ${name}`;
+  const action = `The ${path === 'blocks' ? 'block' : 'end of the block'} of ${name}`;
   const result = live ? `${action} is live on all nodes.` : `${action} is stored, but not confirmed by ${listed(late) || 'any node'}.`;
   notify(live && !warnings.length ? 'good' : 'warning', [result, ...warnings.map(sentence)].join(' '));
 }
