@@ -6,6 +6,7 @@
 # With RECORDED=COUNT, it fails if the result is over 3% higher. PROFILE=DIRECTORY keeps the files for callgrind_annotate.
 # RATE=N sends N requests per second. Timers and samples then add the same share on a slow machine as on a fast one.
 # With CAPACITY=JSON, the service has this `capacity`.
+# With BLOCKS=COUNT, that many other addresses are blocked.
 # With NOT_FOUND=1, no route matches the requests.
 # With TRIAL=1, a trial of the route runs in its last step, so that half of the requests get the change.
 # POLICY=gzip compresses 20 KB of JSON, and POLICY=cache measures a hit of 1 KiB. The PROGRAM `haproxy` measures HAProxy, without a policy or with gzip.
@@ -63,6 +64,10 @@ start_raftgate() {
     if [ -n "${POLICY-}" ]; then
         printf '%s\n' "{kind: Consumer, name: c, spec: {apiKeys: [{name: a, key: $secret}]}}" --- "{kind: Policy, name: p, spec: {listeners: ['*'], $policy}}" |
             "$1" --server 127.0.0.1:18581 --timeout 30s apply -f - --wait >/dev/null
+    fi
+    if [ -n "${BLOCKS-}" ]; then
+        seq "$BLOCKS" | awk '{ print 11 + $1 % 100 "." int($1 / 25600) "." int($1 / 100) % 256 ".1" }' |
+            "$1" --server 127.0.0.1:18581 --timeout 30s block --file - --wait >/dev/null
     fi
     if [ -n "${TRIAL-}" ]; then
         echo "{kind: Route, name: all, spec: {rules: [{name: tried, backendRefs: [{name: all}]}]}}" |

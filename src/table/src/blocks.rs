@@ -49,6 +49,15 @@ fn point(address: IpAddr) -> Point {
     }
 }
 
+/// Returns a number that never falls as points rise, and that differs for all IPv4 addresses.
+fn coarse((is_v6, bits): Point) -> u64 {
+    if is_v6 {
+        (bits >> 65) as u64 | 1 << 63
+    } else {
+        bits as u64
+    }
+}
+
 #[derive(Debug)]
 struct Range {
     first: Point,
@@ -64,6 +73,8 @@ pub struct Blocks {
     /// The blocks in the order of their networks, which puts a network before those inside it.
     all: OrdMap<BlockId, Arc<CountedBlock>>,
     ranges: Vec<Range>,
+    /// The [`coarse`] start of each range, which is quicker to search.
+    starts: Vec<u64>,
     of_consumers: HashMap<Name, Vec<Arc<CountedBlock>>>,
     has_teams: bool,
 }
@@ -102,6 +113,7 @@ impl Blocks {
                     let first = point(network.network());
                     let last = point(network.broadcast());
                     let wider = blocks.around(first).next();
+                    blocks.starts.push(coarse(first));
                     blocks.ranges.push(Range {
                         first,
                         last,
@@ -117,11 +129,15 @@ impl Blocks {
     /// Returns the indexes of the ranges that contain `point`, narrowest first. Networks never overlap in part, so
     /// each of them also contains the last range that starts at or before the point.
     fn around(&self, point: Point) -> impl Iterator<Item = usize> {
-        let latest = self
-            .ranges
-            .partition_point(|range| range.first <= point)
-            .checked_sub(1);
-        std::iter::successors(latest, |index| self.ranges[*index].wider)
+        let key = coarse(point);
+        let mut count = self.starts.partition_point(|start| *start <= key);
+        if self.ranges[..count]
+            .last()
+            .is_some_and(|range| range.first > point)
+        {
+            count = self.ranges.partition_point(|range| range.first <= point);
+        }
+        std::iter::successors(count.checked_sub(1), |index| self.ranges[*index].wider)
             .filter(move |index| point <= self.ranges[*index].last)
     }
 

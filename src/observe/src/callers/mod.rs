@@ -8,11 +8,14 @@ pub mod open;
 pub mod unrefused;
 
 use std::collections::{HashMap, VecDeque};
+use std::hash::BuildHasher as _;
 use std::net::IpAddr;
 use std::ops::AddAssign;
+use std::ptr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use hashbrown::HashTable;
 use itertools::Itertools as _;
 use parking_lot::Mutex;
 use raftgate_model::Name;
@@ -114,30 +117,66 @@ fn is_wanted((route, service): &Way, filter: &RouteFilter) -> bool {
 
 /// The sums of one worker that it has not passed on yet, so that a request needs no lock.
 #[derive(Debug, Default)]
-pub struct PendingCallers(
-    HashMap<(Way, IpAddr, Option<Name>), CallerCounts, foldhash::fast::RandomState>,
-);
+pub struct PendingCallers {
+    sums: HashTable<Pending>,
+    hasher: foldhash::fast::RandomState,
+}
+
+#[derive(Debug)]
+struct Pending {
+    hash: u64,
+    way: Way,
+    client: IpAddr,
+    consumer: Option<Name>,
+    counts: CallerCounts,
+}
 
 impl PendingCallers {
-    /// Counts an ended request. Returns true if the sums must now be passed on.
+    /// Counts an ended request of a route and a service. Returns true if the sums must now be passed on.
     #[inline]
     pub fn note(
         &mut self,
-        way: Way,
+        way: [Option<&Name>; 2],
         client: IpAddr,
-        consumer: Option<Name>,
+        consumer: Option<&Name>,
         counts: CallerCounts,
     ) -> bool {
-        *self.0.entry((way, client, consumer)).or_default() += counts;
-        self.0.len() >= PENDING_MAX
+        // Most requests refer to the same copy of a name, whose address is cheaper to hash. Another copy only gets a
+        // sum of its own.
+        let [route, service] = way.map(|name| name.map_or(0, |name| ptr::from_ref(name).addr()));
+        let bits = match client {
+            IpAddr::V4(address) => address.to_bits().into(),
+            IpAddr::V6(address) => address.to_bits(),
+        };
+        let of_consumer = consumer.map_or(0, |name| self.hasher.hash_one(name));
+        let hash = self.hasher.hash_one((route, service, bits)) ^ of_consumer;
+        let is_same = |sum: &Pending| {
+            sum.client == client
+                && [sum.way.0.as_ref(), sum.way.1.as_ref()] == way
+                && sum.consumer.as_ref() == consumer
+        };
+        if let Some(sum) = self.sums.find_mut(hash, is_same) {
+            sum.counts += counts;
+            return false;
+        }
+        let way = way.map(Option::<&Name>::cloned).into();
+        let sum = Pending {
+            hash,
+            way,
+            client,
+            consumer: consumer.cloned(),
+            counts,
+        };
+        self.sums.insert_unique(hash, sum, |sum| sum.hash);
+        self.sums.len() >= PENDING_MAX
     }
 
     /// Passes the sums on to the node's summaries.
     pub fn flush(&mut self, callers: &Callers, now: Instant) {
         let mut periods = callers.periods.lock();
         periods.retain(|period| now < period.start + WINDOW);
-        if self.0.is_empty() || !callers.is_enabled() {
-            return self.0.clear();
+        if self.sums.is_empty() || !callers.is_enabled() {
+            return self.sums.clear();
         }
         if periods
             .back()
@@ -146,8 +185,8 @@ impl PendingCallers {
             periods.push_back(Period::new(now));
         }
         if let Some(period) = periods.back_mut() {
-            for ((way, client, consumer), counts) in self.0.drain() {
-                period.add(way, client, consumer.as_ref(), counts);
+            for sum in self.sums.drain() {
+                period.add(sum.way, sum.client, sum.consumer.as_ref(), sum.counts);
             }
         }
     }
@@ -330,8 +369,8 @@ mod tests {
         let route = Name::new("shop-web").ok();
         for number in 0..20_000 {
             let (way, client, status) = match number % 50 {
-                scanner @ 0..3 => ((None, None), scanner, 404),
-                _ => ((route.clone(), None), 3 + number % 10_000, 200),
+                scanner @ 0..3 => ([None, None], scanner, 404),
+                _ => ([route.as_ref(), None], 3 + number % 10_000, 200),
             };
             let counts = CallerCounts::of(RequestOutcome::of(status, Side::Client), 0.0);
             if pending.note(way, address(client), None, counts) {

@@ -159,10 +159,10 @@ impl StreamRecord {
             Some(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
         if self.worker.records.callers.is_enabled() {
-            let way = (
-                self.rule.as_ref().map(|(rule, _)| rule.route.clone()),
-                self.service.clone(),
-            );
+            let way = [
+                self.rule.as_ref().map(|(rule, _)| &rule.route),
+                self.service.as_ref(),
+            ];
             let counts = CallerCounts::of(RequestOutcome::of(status.as_u16(), Side::Gateway), 0.0);
             self.worker.count_caller(way, self.client, None, counts);
         }

@@ -9,7 +9,7 @@ use itertools::Itertools as _;
 use raftgate_base::{clock, time};
 use raftgate_model::{Kind as ResourceKind, Name, ResourceKey};
 use raftgate_observe::callers::open::{Awaiting, OpenQuery, OpenReport, OpenRequest};
-use raftgate_observe::callers::{By, CallerCounts, PendingCallers, WINDOW, Way};
+use raftgate_observe::callers::{By, CallerCounts, PendingCallers, WINDOW};
 use raftgate_observe::{Completed, Requester};
 use raftgate_table::Snapshot;
 use raftgate_table::blocks::Blocks;
@@ -116,9 +116,9 @@ impl Worker {
     #[inline]
     pub(crate) fn count_caller(
         &self,
-        way: Way,
+        way: [Option<&Name>; 2],
         client: IpAddr,
-        consumer: Option<Name>,
+        consumer: Option<&Name>,
         counts: CallerCounts,
     ) {
         if self

@@ -54,12 +54,12 @@ impl ExchangeRecord {
                     .map_or(0.0, |setbacks| setbacks.wait_seconds))
             .max(0.0),
         };
-        let route = self.rule.as_ref().map(|rule| rule.route.clone());
-        let service = self.service.as_ref().map(|service| service.id.name.clone());
-        let consumer = self.failure.consumer.clone();
+        let route = self.rule.as_ref().map(|rule| &rule.route);
+        let service = self.service.as_ref().map(|service| &service.id.name);
+        let consumer = self.failure.consumer.as_ref();
         let counts = CallerCounts::of(outcome, seconds);
         self.connection
             .worker()
-            .count_caller((route, service), self.client(), consumer, counts);
+            .count_caller([route, service], self.client(), consumer, counts);
     }
 }
