@@ -39,6 +39,10 @@ const BURST_REVISIONS: u64 = 8;
 /// The interval at which retired snapshots are checked and freed if unused.
 const RETIRED_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The least time between a change and the preparation of the index, and its ratio to the time of the last one.
+const PREPARE_DELAY: Duration = Duration::from_millis(50);
+const PREPARE_DELAY_FACTOR: u32 = 9;
+
 /// The interval between consistency-check batches.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The time limit for one batch, which is also the longest that the check can delay a change. The
@@ -126,6 +130,8 @@ impl Publisher {
             prepared,
             retired: Vec::new(),
             check: Check::new(),
+            index_due: None,
+            index_delay: PREPARE_DELAY,
         }
         .run(begin)
         .await;
@@ -157,6 +163,9 @@ struct PublisherTask {
     held: Option<State>,
     retired: Vec<Arc<Snapshot>>,
     check: Check,
+    /// The time at which the live table's index is prepared, and the delay after the next change.
+    index_due: Option<tokio::time::Instant>,
+    index_delay: Duration,
 }
 
 /// The progress of the live table's consistency check.
@@ -208,7 +217,14 @@ impl PublisherTask {
                 }
                 () = self.trials.changed(&self.live) => self.publish_trials(),
                 () = tokio::time::sleep(RETIRED_INTERVAL), if !self.retired.is_empty() => {}
-                () = tokio::time::sleep_until(self.check.due) => {}
+                () = tokio::time::sleep_until(self.check.due.min(self.index_due.unwrap_or(self.check.due))) => {}
+            }
+            if self
+                .index_due
+                .take_if(|due| *due <= tokio::time::Instant::now())
+                .is_some()
+            {
+                self.prepare_index();
             }
             // After a slow start, the check may be due before the first table has been published.
             if self.check.due <= tokio::time::Instant::now()
@@ -275,6 +291,18 @@ impl PublisherTask {
         let of_trials = Vec::from_iter(of_trials);
         self.retired.push(old);
         self.retired.extend(of_trials);
+        self.index_due
+            .get_or_insert(tokio::time::Instant::now() + self.index_delay);
+    }
+
+    fn prepare_index(&mut self) {
+        let start = tokio::time::Instant::now();
+        let live = self.live.load();
+        live.index.prepare();
+        live.trial_tables()
+            .iter()
+            .for_each(|trial| trial.table.index.prepare());
+        self.index_delay = PREPARE_DELAY.max(start.elapsed() * PREPARE_DELAY_FACTOR);
     }
 
     /// Publishes the same revision with the present trials.

@@ -2,13 +2,15 @@
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use equivalent::{Comparable, Equivalent};
 use imbl::OrdSet;
+use itertools::Either;
 
 use super::hosts::HostId;
 use super::rule::Candidate;
+use super::sieve::Sieve;
 use super::trie::Counted;
 
 /// The maximum number of candidates in a plain list. Larger buckets use a persistent set, which
@@ -66,7 +68,22 @@ pub(crate) enum Bucket {
     One(Placed),
     Few(Arc<Vec<Placed>>),
     /// A large set. It is boxed because storing it inline would make every bucket larger.
-    Many(Box<OrdSet<Placed>>),
+    Many(Box<Many>),
+}
+
+/// The candidates of a large bucket.
+#[derive(Debug, Clone)]
+pub(crate) struct Many {
+    set: OrdSet<Placed>,
+    /// The sieve, once it is built. All tables that have the same set share it.
+    sieve: Arc<OnceLock<Option<Sieve>>>,
+}
+
+impl Many {
+    fn set_mut(&mut self) -> &mut OrdSet<Placed> {
+        self.sieve = Arc::default();
+        &mut self.set
+    }
 }
 
 impl Bucket {
@@ -85,10 +102,13 @@ impl Bucket {
             Bucket::Few(list) => {
                 let mut set: OrdSet<Placed> = list.iter().cloned().collect();
                 set.insert(placed);
-                *self = Bucket::Many(Box::new(set));
+                *self = Bucket::Many(Box::new(Many {
+                    set,
+                    sieve: Arc::default(),
+                }));
             }
-            Bucket::Many(set) => {
-                set.insert(placed);
+            Bucket::Many(many) => {
+                many.set_mut().insert(placed);
             }
         }
     }
@@ -101,8 +121,8 @@ impl Bucket {
             Bucket::Few(list) => {
                 Arc::make_mut(list).retain(|present| present.candidate != *candidate)
             }
-            Bucket::Many(set) => {
-                set.remove(candidate);
+            Bucket::Many(many) => {
+                many.set_mut().remove(candidate);
             }
         }
         self.shrink();
@@ -121,9 +141,9 @@ impl Bucket {
                     Arc::make_mut(list)[at].candidate = candidate.clone();
                 }
             }
-            Bucket::Many(set) => {
-                if let Some(host) = set.get(candidate).map(|present| present.host) {
-                    set.insert(Placed {
+            Bucket::Many(many) => {
+                if let Some(host) = many.set.get(candidate).map(|present| present.host) {
+                    many.set_mut().insert(Placed {
                         candidate: candidate.clone(),
                         host,
                     });
@@ -140,7 +160,7 @@ impl Bucket {
                 .binary_search_by(|present| present.candidate.cmp(candidate))
                 .ok()
                 .map(|at| &list[at]),
-            Bucket::Many(set) => set.get(candidate),
+            Bucket::Many(many) => many.set.get(candidate),
         };
         found.map(|placed| &placed.candidate)
     }
@@ -153,7 +173,7 @@ impl Bucket {
         match self {
             Bucket::One(placed) => visit(placed),
             Bucket::Few(list) => list.iter().try_for_each(visit),
-            Bucket::Many(set) => set.iter().try_for_each(visit),
+            Bucket::Many(many) => many.set.iter().try_for_each(visit),
         }
     }
 
@@ -161,17 +181,35 @@ impl Bucket {
         let (list, set) = match self {
             Bucket::One(placed) => (std::slice::from_ref(placed), None),
             Bucket::Few(list) => (list.as_slice(), None),
-            Bucket::Many(set) => ([].as_slice(), Some(set)),
+            Bucket::Many(many) => ([].as_slice(), Some(&many.set)),
         };
         list.iter()
             .chain(set.into_iter().flat_map(|set| set.iter()))
     }
 
+    /// Builds the sieve of a large bucket of expressions, unless it has one.
+    pub(crate) fn prepare(&self) {
+        if let Bucket::Many(many) = self {
+            many.sieve
+                .get_or_init(|| Sieve::of(many.set.iter().cloned().collect()));
+        }
+    }
+
+    /// Returns the candidates in order, without some of those whose expression cannot match `path`.
+    pub(crate) fn sift(&self, path: &str) -> impl Iterator<Item = &Placed> + use<'_> {
+        match self {
+            Bucket::Many(many) if let Some(Some(sieve)) = many.sieve.get() => {
+                Either::Left(sieve.sift(path))
+            }
+            _ => Either::Right(self.iter()),
+        }
+    }
+
     fn shrink(&mut self) {
         match self {
             Bucket::Few(list) if list.len() == 1 => *self = Bucket::One(list[0].clone()),
-            Bucket::Many(set) if set.len() <= FEW_MAX / 2 => {
-                *self = Bucket::Few(Arc::new(set.iter().cloned().collect()))
+            Bucket::Many(many) if many.set.len() <= FEW_MAX / 2 => {
+                *self = Bucket::Few(Arc::new(many.set.iter().cloned().collect()))
             }
             Bucket::One(_) | Bucket::Few(_) | Bucket::Many(_) => {}
         }
@@ -184,7 +222,7 @@ impl Counted for Bucket {
             Bucket::One(placed) => placed.candidate.rule.count(),
             Bucket::Few(list) => list.count(),
             // The set's reference count is in its root, behind the box.
-            Bucket::Many(set) => set.len(),
+            Bucket::Many(many) => many.set.len(),
         }
     }
 }

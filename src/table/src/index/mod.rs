@@ -8,6 +8,7 @@ pub(super) mod hosts;
 pub(super) mod key;
 pub mod rule;
 pub(super) mod shard;
+mod sieve;
 pub(super) mod trie;
 pub(super) mod walk;
 
@@ -146,6 +147,12 @@ impl Index {
         index.templates = group_by_key(templates, Shard::new, Shard::insert);
         index.expressions = group_by_key(expressions, Bucket::One, Bucket::insert);
         index
+    }
+
+    /// Speeds up the lookups among many expressions with the same start. Their results do not depend on this call,
+    /// which can take long, so it is made after the table is in use.
+    pub fn prepare(&self) {
+        self.expressions.values().for_each(Bucket::prepare);
     }
 
     /// Adds a candidate, which must not be in the index yet.

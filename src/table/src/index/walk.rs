@@ -120,7 +120,7 @@ impl Index {
             .map(|prefix| key(level.hash, prefix.hash));
         let buckets = keys
             .filter_map(|key| self.expressions.get(key, |_| true))
-            .map(Bucket::iter);
+            .map(|bucket| bucket.sift(path));
         let of_level = buckets
             .kmerge()
             .filter(|placed| level.contains(placed))

@@ -4,6 +4,7 @@
 mod bypass;
 mod certificates;
 pub(super) mod documents;
+mod expressions;
 mod forecast;
 mod inactive;
 mod precedence;

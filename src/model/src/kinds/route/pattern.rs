@@ -9,10 +9,11 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, LazyLock, Weak};
 
+use itertools::Itertools as _;
 use parking_lot::Mutex;
 use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::ParserBuilder;
-use regex_syntax::hir::{Hir, HirKind, Look};
+use regex_syntax::hir::{Class, Hir, HirKind, Look};
 
 use super::string_prefix::StringPrefix;
 use crate::spec::Networks;
@@ -220,6 +221,16 @@ impl Pattern {
         &self.literal
     }
 
+    /// Returns texts in lower case that every matching value contains, in some case. It parses the expression again.
+    pub fn fragments(&self) -> Vec<Vec<u8>> {
+        let mut fragments = vec![Vec::new()];
+        if let (Form::Whole(_), Ok(tree)) = (&self.form, parse(&self.text)) {
+            add_fragments(&tree, &mut fragments);
+        }
+        fragments.retain(|fragment| !fragment.is_empty());
+        fragments
+    }
+
     /// Returns the lengths used to rank longer expressions first: the length of the text or, for
     /// gRPC, the lengths of the service and method expressions.
     pub fn lengths(&self) -> (usize, usize) {
@@ -351,6 +362,31 @@ fn call_parts(path: &[u8]) -> Option<(&[u8], &[u8])> {
             Some((service, method))
         }
         _ => None,
+    }
+}
+
+/// Extends the last of the `fragments` with the texts that `tree` requires, and begins another after each gap.
+fn add_fragments(tree: &Hir, fragments: &mut Vec<Vec<u8>>) {
+    let text = match tree.kind() {
+        HirKind::Concat(parts) => {
+            return parts.iter().for_each(|part| add_fragments(part, fragments));
+        }
+        HirKind::Capture(capture) => return add_fragments(&capture.sub, fragments),
+        HirKind::Literal(literal) => Some(literal.0.to_ascii_lowercase()),
+        // `(?i)` turns each letter into a class.
+        HirKind::Class(Class::Bytes(class)) => {
+            let bytes = class.iter().flat_map(|range| range.start()..=range.end());
+            bytes
+                .map(|byte| byte.to_ascii_lowercase())
+                .all_equal_value()
+                .ok()
+                .map(|byte| vec![byte])
+        }
+        _ => None,
+    };
+    match text.zip(fragments.last_mut()) {
+        Some((text, last)) => last.extend(text),
+        None => fragments.push(Vec::new()),
     }
 }
 
