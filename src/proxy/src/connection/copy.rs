@@ -1,7 +1,7 @@
 //! Copies bytes in both directions, for tunnels and for TCP and TLS routes.
 //!
 //! All connections of a worker read into one buffer. A direction has its own only for the bytes
-//! that its receiver has not accepted yet.
+//! that its receiver has not accepted yet. Bulk transfers between plain sockets use `pipes` instead.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -10,20 +10,42 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
+use raftgate_upstream::Switched;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 
 use super::Downstream;
+use super::pipes::Pipe;
 
 const READ_BYTES: usize = 64 * 1024;
+/// The size of a read from which a pipe is cheaper for the next one.
+const BULK_BYTES: usize = 16 * 1024;
 
 thread_local! {
     static BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into());
 }
 
 /// One end of a copy.
-pub(crate) trait End: AsyncRead + AsyncWrite + Unpin {}
+pub(crate) trait End: AsyncRead + AsyncWrite + Unpin {
+    /// Returns the socket, if it can now be read and written in place of this end.
+    fn plain(&self) -> Option<&TcpStream> {
+        None
+    }
+}
 
-impl<T: AsyncRead + AsyncWrite + Unpin> End for T {}
+impl End for TcpStream {
+    fn plain(&self) -> Option<&TcpStream> {
+        Some(self)
+    }
+}
+
+impl End for Switched {
+    fn plain(&self) -> Option<&TcpStream> {
+        self.plain_socket()
+    }
+}
+
+impl End for tokio_rustls::server::TlsStream<TcpStream> {}
 
 /// A receiver of the numbers of bytes that were just sent to the backend and to the client.
 pub(crate) type Progress<'a> = &'a mut dyn FnMut(usize, usize);
@@ -32,6 +54,9 @@ pub(crate) type Progress<'a> = &'a mut dyn FnMut(usize, usize);
 #[derive(Default)]
 struct Direction {
     waiting: Bytes,
+    piped: Option<Pipe>,
+    /// Whether the last read was large.
+    is_bulk: bool,
     is_unflushed: bool,
     has_read_all: bool,
     is_done: bool,
@@ -59,7 +84,11 @@ impl Direction {
         to: &mut dyn End,
     ) -> Poll<io::Result<()>> {
         while !self.is_done {
-            let sent = if !self.waiting.is_empty() {
+            let sent = if let Some((pipe, socket)) = self.piped.as_mut().zip(to.plain()) {
+                let sent = ready!(pipe.poll_drain(cx, socket, &mut self.written));
+                self.piped = None;
+                sent
+            } else if !self.waiting.is_empty() {
                 let mut waiting = std::mem::take(&mut self.waiting);
                 let sent = self
                     .write(cx, to, &waiting)
@@ -103,11 +132,20 @@ impl Direction {
         from: &mut dyn End,
         to: &mut dyn End,
     ) -> Poll<io::Result<io::Result<()>>> {
+        if let Some((socket, _)) = from.plain().zip(to.plain()).filter(|_| self.is_bulk) {
+            ready!(socket.poll_read_ready(cx))?;
+            self.piped = Pipe::fill(socket)?;
+            if let Some(pipe) = &self.piped {
+                self.is_bulk = pipe.len() >= BULK_BYTES;
+                return Poll::Ready(Ok(Ok(())));
+            }
+        }
         BUFFER.with_borrow_mut(|buffer| {
             let mut buffer = ReadBuf::new(buffer);
             ready!(Pin::new(from).poll_read(cx, &mut buffer))?;
             let read = buffer.filled();
             self.has_read_all = read.is_empty();
+            self.is_bulk = read.len() >= BULK_BYTES;
             let sent = self.write(cx, to, read);
             Poll::Ready(Ok(
                 sent.map(|count| self.waiting = Bytes::copy_from_slice(&read[count..]))

@@ -1,13 +1,15 @@
 //! The wrapper between a client socket and the HTTP library.
 
+use std::any::Any;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use raftgate_upstream::wire::poll_write_gathered;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 
 use super::http2::{FrameInspectors, reason_name};
 use super::{Downstream, Protocol};
@@ -23,6 +25,8 @@ const WAITING_BYTES: usize = 16;
 #[derive(Debug)]
 pub(super) struct Watched<I> {
     io: I,
+    /// Returns the socket, unless `io` adds TLS.
+    plain: fn(&I) -> Option<&TcpStream>,
     connection: Rc<Downstream>,
     /// Bytes that were read ahead and have not been consumed yet.
     early: Bytes,
@@ -84,9 +88,15 @@ impl<I> Watched<I> {
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin> Watched<I> {
-    pub(super) fn new(io: I, connection: &Rc<Downstream>) -> Watched<I> {
+    pub(super) fn new(io: I, connection: &Rc<Downstream>) -> Watched<I>
+    where
+        I: 'static,
+    {
+        let plain: fn(&I) -> Option<&TcpStream> = |io| (io as &dyn Any).downcast_ref();
+        connection.http1.is_plain.set(plain(&io).is_some());
         Watched {
             io,
+            plain,
             connection: Rc::clone(connection),
             early: Bytes::new(),
             frames: None,
@@ -178,6 +188,8 @@ impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
     }
 }
 
+impl<I: AsyncRead + AsyncWrite + Unpin> super::copy::End for Watched<I> {}
+
 impl<I: AsyncWrite + Unpin> AsyncWrite for Watched<I> {
     fn poll_write(
         mut self: Pin<&mut Self>,
@@ -194,8 +206,18 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Watched<I> {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
+        mut slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let Some(parts) = self.connection.http1.file_parts.get()
+            && let Some((socket, first)) = (self.plain)(&self.io).zip(slices.first())
+        {
+            slices = parts.ordinary(slices)?;
+            if slices.is_empty() {
+                let sent = ready!(parts.poll_send(cx, socket, first.len()))?;
+                self.note_written(sent, []);
+                return Poll::Ready(Ok(sent));
+            }
+        }
         let polled = poll_write_gathered(Pin::new(&mut self.io), cx, slices);
         if let Poll::Ready(written) = &polled {
             self.note_written(

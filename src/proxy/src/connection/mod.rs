@@ -17,6 +17,7 @@
 
 pub(super) mod copy;
 mod deadlines;
+pub(crate) mod file_parts;
 mod flood_limit;
 mod framing_guard;
 mod http1;
@@ -28,6 +29,7 @@ mod lingering_close;
 mod min_rate;
 mod peer;
 mod pending;
+mod pipes;
 mod registration;
 pub(super) mod revocation;
 pub(super) mod shedding;
@@ -116,6 +118,9 @@ pub(super) struct Downstream {
 /// The framing state of an HTTP/1.1 connection.
 #[derive(Debug, Default)]
 struct Http1State {
+    /// Whether hyper writes directly to a TCP socket.
+    is_plain: Cell<bool>,
+    file_parts: OnceCell<Box<file_parts::FileParts>>,
     /// Whether the connection has been idle long enough to free its buffers.
     should_rest: Cell<bool>,
     /// Whether all responses have been fully written and no further request has started.

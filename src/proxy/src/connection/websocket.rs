@@ -105,6 +105,8 @@ pub(super) struct TunnelBackend<'a> {
     pub(super) frames: Option<Frames>,
 }
 
+impl super::copy::End for TunnelBackend<'_> {}
+
 impl AsyncRead for TunnelBackend<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,

@@ -11,6 +11,7 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::disk::Handle;
+use crate::connection::file_parts::{FileParts, PART_BYTES_MAX};
 
 const CHUNK_BYTES: u64 = 64 * 1024;
 
@@ -31,6 +32,30 @@ impl FileBody {
             rest,
             reading,
         }
+    }
+
+    /// Works like `poll_frame`, but leaves large parts in the kernel if they seem to be cached. The last byte is always
+    /// read, so that the body does not end before the other parts are sent.
+    pub(crate) fn poll_parts(
+        &mut self,
+        cx: &mut Context<'_>,
+        parts: &FileParts,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        if parts.has_failed() {
+            return Poll::Ready(Some(Err(io::ErrorKind::UnexpectedEof.into())));
+        }
+        let Range { start, end } = self.rest;
+        if end - start > CHUNK_BYTES && self.reading.is_none() {
+            let part = start..(start + PART_BYTES_MAX as u64).min(end - 1);
+            let is_cached = |offset| self.file.try_read(&mut [0], offset).is_some();
+            if is_cached(part.start) && is_cached(part.end - 1) {
+                self.rest.start = part.end;
+                return Poll::Ready(Some(Ok(Frame::data(
+                    parts.add(Arc::clone(&self.file), part),
+                ))));
+            }
+        }
+        Pin::new(self).poll_frame(cx)
     }
 
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Vec<u8>>> {

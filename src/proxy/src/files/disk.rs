@@ -127,6 +127,22 @@ impl Handle {
         )?)
     }
 
+    /// Sends bytes from `offset` to a socket. The call blocks if they are not cached.
+    pub(crate) fn send(
+        &self,
+        socket: impl AsFd,
+        mut offset: u64,
+        length: usize,
+    ) -> io::Result<usize> {
+        let file = self.file.as_ref().ok_or(Errno::BADF)?;
+        Ok(rustix::fs::sendfile(
+            socket,
+            file,
+            Some(&mut offset),
+            length,
+        )?)
+    }
+
     /// Reads at `offset`, unless that would block or fail.
     pub(super) fn try_read(&self, buffer: &mut [u8], offset: u64) -> Option<usize> {
         let read = match self.disk {

@@ -16,6 +16,6 @@
 
 pub(crate) mod body;
 pub(crate) mod conditions;
-mod disk;
+pub(crate) mod disk;
 pub(crate) mod lookup;
 pub(crate) mod tags;

@@ -24,7 +24,7 @@ fn gateway(backend: &Backend, settings: Value) -> Gateway {
 
 /// Requests `/` with `headers` and reads until the connection closes. Returns the response headers
 /// and the dechunked body.
-fn ask(gateway: &Gateway, headers: &str) -> (String, Vec<u8>) {
+pub(super) fn ask(gateway: &Gateway, headers: &str) -> (String, Vec<u8>) {
     let mut client = gateway.connect();
     client.send(&format!(
         "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{headers}\r\n"
@@ -61,7 +61,7 @@ fn without_chunks(mut rest: &[u8]) -> Vec<u8> {
     }
 }
 
-fn decoded(coding: &str, bytes: &[u8]) -> String {
+pub(super) fn decoded(coding: &str, bytes: &[u8]) -> String {
     let mut text = String::new();
     match coding {
         "gzip" => flate2::read::GzDecoder::new(bytes)

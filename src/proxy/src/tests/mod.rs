@@ -41,6 +41,7 @@ mod http3;
 mod identity_headers;
 mod inputs;
 mod kept;
+mod large_files;
 mod limits;
 mod listeners;
 mod login;

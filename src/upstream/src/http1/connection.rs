@@ -315,6 +315,14 @@ pub struct Switched {
 }
 
 impl Switched {
+    /// Returns the socket, unless it has TLS or some bytes were read ahead.
+    pub fn plain_socket(&self) -> Option<&tokio::net::TcpStream> {
+        match &self.connection.wire {
+            Wire::Clear(stream) if self.early.is_empty() => Some(stream),
+            Wire::Clear(_) | Wire::Secured(_) => None,
+        }
+    }
+
     /// Returns the socket.
     pub fn socket(&self) -> &tokio::net::TcpStream {
         match &self.connection.wire {

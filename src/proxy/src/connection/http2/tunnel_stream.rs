@@ -30,6 +30,8 @@ impl TunnelStream {
     }
 }
 
+impl crate::connection::copy::End for TunnelStream {}
+
 impl AsyncRead for TunnelStream {
     fn poll_read(
         mut self: Pin<&mut Self>,

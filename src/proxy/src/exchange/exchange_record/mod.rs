@@ -41,6 +41,7 @@ use self::trace::Tracing;
 use super::bill::Bill;
 use super::forward::outcome::BreakerOutcome;
 use crate::connection::Downstream;
+use crate::connection::file_parts::FileParts;
 use crate::connection::revocation::Cause;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::RequestId;
@@ -357,6 +358,10 @@ impl ExchangeRecord {
     #[inline]
     pub(crate) fn must_end(&self) -> Option<Cause> {
         self.connection.must_end()
+    }
+
+    pub(crate) fn file_parts(&self) -> Option<&FileParts> {
+        self.connection.file_parts()
     }
 
     /// Reads or changes the entry by which drains know the exchange.

@@ -479,6 +479,14 @@ impl Body for ResponseBody {
             return this.fail(BodyError::Ended(cause), cx);
         }
         let polled = match &mut this.source {
+            // Only a body that no further step reads may consist of placeholders.
+            BodyKind::Streamed(Streamed::File(body))
+                if this.web_call.is_none()
+                    && let Some(parts) =
+                        this.record.as_ref().and_then(|record| record.file_parts()) =>
+            {
+                body.poll_parts(cx, parts).map_err(BodyError::File)
+            }
             BodyKind::Streamed(body) => body.poll_frame(cx),
             BodyKind::Compressed(body) => Pin::new(body).poll_frame(cx),
             BodyKind::Nothing | BodyKind::Whole(_) | BodyKind::Failed(_) => Poll::Ready(None),

@@ -503,3 +503,30 @@ fn a_block_ends_a_connection_and_refuses_the_next() {
     assert_eq!(passing(|| open.until(";")), "");
     assert_eq!(gateway.greeting(), "");
 }
+
+#[test]
+fn stalled_transfers_neither_stop_another_nor_leak_into_it() {
+    let (sender, stalled) = std::sync::mpsc::channel();
+    let backend = Backend::raw(move |mut stream| {
+        let mut letter = [0];
+        stream.read_exact(&mut letter).unwrap();
+        if letter == *b"!" {
+            return stream.write_all(&vec![b'!'; 4 << 20]).unwrap();
+        }
+        stream
+            .set_write_timeout(Some(Duration::from_millis(100)))
+            .unwrap();
+        while stream.write_all(&[letter[0]; 65_536]).is_ok() {}
+        drop(sender.send(stream));
+    });
+    let mut gateway = Gateway::tcp(ListenerOptions::default());
+    gateway.put_tcp_service("s", &[backend.address], "{}");
+    gateway.put_tcp_route("r", "[{name: s}]", &[]);
+    let is_whole = || super::drains::rest(gateway.sent("!")) == vec![b'!'; 4 << 20];
+    let clients = Vec::from_iter((0..40).map(|_| gateway.sent("x")));
+    let _backends = Vec::from_iter(stalled.iter().take(clients.len()));
+    assert!(is_whole());
+    drop(clients);
+    gateway.await_ended("s", "broken", 40);
+    assert!(is_whole());
+}
