@@ -60,9 +60,9 @@ async fn files_are_applied_and_deleted() {
             &["127.0.0.1:1 -> shop_web_1:80"],
         ),
         (
-            "raftgate describe; raftgate describe policy shop",
+            "raftgate describe; raftgate describe consumer shop",
             1,
-            &["Service (services, svc", "get policy NAME"],
+            &["Service (services, svc", "get consumer NAME"],
         ),
         (
             "echo 'items: []' | raftgate delete -f -",
