@@ -68,9 +68,9 @@ impl By {
 pub struct CallerCounts {
     /// The ended requests.
     pub requests: u64,
-    /// Those with a 4xx status.
+    /// The ended requests with a 4xx status.
     pub refused: u64,
-    /// Those that have failed or were broken off by the gateway or a backend.
+    /// The ended requests that have failed or were broken off by the gateway or a backend.
     pub failed: u64,
     /// The requests in progress.
     pub open: u64,

@@ -2,7 +2,8 @@
 //!
 //! The kernel confines each lookup to the service's directory (`RESOLVE_BENEATH`), so no link or
 //! race can leave it. A worker makes only calls that use the kernel's caches (`RESOLVE_CACHED`,
-//! `RWF_NOWAIT`), and only on local file systems. All other calls run on blocking threads.
+//! `RWF_NOWAIT`), and only on local file systems. All other calls run on blocking threads. The exception is
+//! `sendfile`, which can block if only the middle of a part has left the cache.
 //!
 //! | module | purpose |
 //! |---|---|
