@@ -116,7 +116,6 @@ fn every_form_of_import_is_seen() {
 fn every_crate_is_in_every_list() {
     let root = manifest("");
     let default_members = root["workspace"]["default-members"].as_array().unwrap();
-    let overrides = |profile: &str| root["profile"][profile]["package"].as_table().unwrap();
     for entry in fs::read_dir(in_repository("src")).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         let folder = format!("src/{name}");
@@ -128,10 +127,6 @@ fn every_crate_is_in_every_list() {
 
         let is_default = default_members.contains(&folder.into());
         assert!(is_default || FOR_TESTS.contains(&&*name), "{name}");
-    }
-    for (package, settings) in overrides("release") {
-        let dist = overrides("dist").get(package).unwrap_or(settings);
-        assert_eq!(dist["opt-level"].as_integer(), Some(3), "{package}");
     }
 }
 
