@@ -353,7 +353,8 @@ step_restarts() {
 step_peers() {
     after build
     needs haproxy nginx-light libnginx-mod-stream caddy wrk nghttp2-client ngtcp2-client
-    check tests/run listeners next_to_haproxy udp_flood udp_next_to_nginx
+    check tests/run listeners udp_flood udp_next_to_nginx
+    check benches/features.py "$PROGRAM" 1
     check benches/delay.py "$PROGRAM"
     check tests/scenarios/stress/scale.py "$PROGRAM" churn --nodes 8 --seconds 30 --ephemeral-timeout 10
     check env PATH="$PATH:$PWD/target/long" benches/compare.py "$PROGRAM" --peers HAProxy nginx Caddy floor --rounds 1 --seconds 1
