@@ -5,15 +5,13 @@
 //! cores, and the results are then merged into the state. This matters because a node may have to
 //! replay a million operations from its log at startup.
 
-use std::num::NonZero;
-use std::panic::resume_unwind;
 use std::sync::Arc;
-use std::thread;
 
 use super::command::Operation;
 use super::digest::SetHash;
 use super::history::ChangeCounts;
 use super::ids::{Revision, Timestamp};
+use super::parallel::in_parts;
 use super::resource::{Resource, ResourceKey};
 use super::state::{Effect, State, digest_of_resource};
 
@@ -36,19 +34,7 @@ impl State {
         next: Revision,
         at: Timestamp,
     ) -> ChangeCounts {
-        let cores = thread::available_parallelism().map_or(1, NonZero::get);
-        let part_length = operations.len().div_ceil(cores).max(1);
-        let state = &*self;
-        let parts: Vec<Effects<'_>> = thread::scope(|scope| {
-            let parts = operations
-                .chunks(part_length)
-                .map(|part| scope.spawn(move || state.effects(part, next, at)));
-            let parts: Vec<_> = parts.collect();
-            parts
-                .into_iter()
-                .map(|part| part.join().unwrap_or_else(|panic| resume_unwind(panic)))
-                .collect()
-        });
+        let parts = in_parts(operations, |part| self.effects(part, next, at));
         let mut counts = ChangeCounts::default();
         for part in parts {
             counts.add(part.counts);

@@ -38,6 +38,7 @@ pub mod managed;
 mod method;
 mod outcome;
 pub mod overrides;
+pub mod parallel;
 pub mod path;
 pub mod pem;
 mod published;

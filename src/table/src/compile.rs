@@ -3,7 +3,6 @@
 //! A document that this node cannot parse, such as one from a later version, is never dropped
 //! silently. It is reported, and [`unreadable`] replaces it.
 
-use std::num::NonZero;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
@@ -11,6 +10,7 @@ use std::thread;
 use raftgate_identity::secrets::Keyring;
 use raftgate_model::kinds::RouteReader;
 use raftgate_model::managed::ManagedBy;
+use raftgate_model::parallel::in_parts;
 use raftgate_model::refusal::is_refusal;
 use raftgate_model::spec::{
     Document, Expiries, FieldError, Filter, Parsed, PolicyRef, RouteSpec, Rule, expiries,
@@ -73,20 +73,13 @@ pub(super) fn compile_all<'a>(
             .map(|resource| (*resource, compile(resource, keyring)))
             .collect()
     };
-    let cores = thread::available_parallelism().map_or(1, NonZero::get);
-    if resources.len() < PARALLEL_MIN || cores == 1 {
+    if resources.len() < PARALLEL_MIN {
         return compile_these(resources);
     }
-    thread::scope(|scope| {
-        let parts = resources.chunks(resources.len().div_ceil(cores));
-        let parts: Vec<_> = parts
-            .map(|part| scope.spawn(move || compile_these(part)))
-            .collect();
-        parts
-            .into_iter()
-            .flat_map(|part| part.join().unwrap_or_else(|panic| resume_unwind(panic)))
-            .collect()
-    })
+    in_parts(resources, compile_these)
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Runs two closures, in parallel if `is_large` indicates that the work justifies an extra thread.

@@ -1,11 +1,12 @@
 //! The `get` command, which prints resources as tables, JSON or YAML.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use raftgate_api::{Page, Resource, SearchHit};
 use raftgate_model::{Kind, Revision};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::arguments::Output;
 use crate::client::Client;
@@ -76,10 +77,10 @@ pub(crate) async fn get(
         health = service_health(client).await.unwrap_or_default();
     }
     let mut pages = Pages::new(output, &headings);
-    let mut newest = Revision::ZERO;
+    let newest = AtomicU64::new(0);
     let printed = each_page(client, kind, local, |items| {
         pages.page(items, |item| {
-            newest = newest.max(item.revision);
+            newest.fetch_max(item.revision.0, Relaxed);
             let mut cells = row(kind, item);
             cells.extend(has_health.then(|| or_dash(health.get(&item.name))));
             cells
@@ -89,7 +90,9 @@ pub(crate) async fn get(
     ignore_broken_pipe(printed.and_then(|()| pages.end()))?;
     match (kind, output) {
         (Kind::Discovery, Output::Table) => print_registries(client, None).await,
-        (Kind::Listener, Output::Table) => print_ports(client, None, newest).await,
+        (Kind::Listener, Output::Table) => {
+            print_ports(client, None, Revision(newest.into_inner())).await
+        }
         _ => Ok(()),
     }
 }
@@ -120,7 +123,7 @@ pub(crate) async fn get_all(client: &Client, local: bool, output: Output) -> any
     kinds.sort_by_key(|kind| !kind.is_route());
     let printed = async {
         for kind in kinds {
-            let print = |items: &[Value]| {
+            let print = |items: &[Box<RawValue>]| {
                 if output == Output::Table && !items.is_empty() && last != Some(kind) {
                     let gap = if last.replace(kind).is_some() {
                         "\n"
@@ -144,7 +147,7 @@ pub(crate) async fn get_all(client: &Client, local: bool, output: Output) -> any
 }
 
 /// Fetches all resources of a kind and calls `on_page` with each page. The items are
-/// [`Resource`]s, or [`Value`]s to keep unknown fields.
+/// [`Resource`]s, or [`RawValue`]s to keep unknown fields.
 pub(crate) async fn each_page<T: DeserializeOwned>(
     client: &Client,
     kind: Kind,
@@ -191,7 +194,7 @@ fn row(kind: Kind, resource: &Resource) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 

@@ -4,9 +4,12 @@
 //! that it can also be read back one item at a time. In a table, the columns may widen on later
 //! pages.
 
+use itertools::Itertools as _;
 use raftgate_api::Resource;
-use serde::Deserialize as _;
+use raftgate_model::parallel::in_parts;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::arguments::Output;
 use crate::client::CallError;
@@ -37,8 +40,8 @@ impl<'a> Pages<'a> {
     /// Prints the next items. JSON and YAML output includes their unknown fields.
     pub(crate) fn page(
         &mut self,
-        items: &[Value],
-        row: impl FnMut(&Resource) -> Vec<String>,
+        items: &[Box<RawValue>],
+        row: impl Fn(&Resource) -> Vec<String> + Sync,
     ) -> anyhow::Result<()> {
         Ok(write(&self.lines(items, row)?)?)
     }
@@ -50,18 +53,15 @@ impl<'a> Pages<'a> {
 
     fn lines(
         &mut self,
-        items: &[Value],
-        mut row: impl FnMut(&Resource) -> Vec<String>,
+        items: &[Box<RawValue>],
+        row: impl Fn(&Resource) -> Vec<String> + Sync,
     ) -> anyhow::Result<Vec<String>> {
         let is_first = !self.has_begun && !items.is_empty();
         self.has_begun |= is_first;
         let mut lines = Vec::with_capacity(items.len());
         match self.output {
             Output::Table => {
-                let rows: Vec<_> = items
-                    .iter()
-                    .map(|item| Ok(row(&Resource::deserialize(item)?)))
-                    .collect::<Result<_, CallError>>()?;
+                let rows = converted(items, |item| Ok(row(&item)))?;
                 return Ok(columns(
                     &mut self.widths,
                     is_first.then_some(&self.headings[..]),
@@ -70,20 +70,22 @@ impl<'a> Pages<'a> {
             }
             Output::Json => {
                 lines.extend(is_first.then(|| "{\n  \"items\": [".to_owned()));
-                for item in items {
-                    // JSON strings cannot contain raw newlines, so indenting every line is safe.
-                    let text = format!(
+                // JSON strings cannot contain raw newlines, so indenting every line is safe.
+                let indented = |item: Value| {
+                    Ok(format!(
                         "    {}",
-                        serde_json::to_string_pretty(item)?.replace('\n', "\n    ")
-                    );
+                        serde_json::to_string_pretty(&item)?.replace('\n', "\n    ")
+                    ))
+                };
+                for text in converted(items, indented)? {
                     lines.extend(self.pending.replace(text).map(|before| before + ","));
                 }
             }
             Output::Yaml => {
-                for item in items {
-                    let text = serde_norway::to_string(item)?;
-                    lines.push(format!("---\n{}", text.strip_suffix('\n').unwrap_or(&text)));
-                }
+                lines = converted(items, |item: Value| {
+                    let text = serde_norway::to_string(&item)?;
+                    Ok(format!("---\n{}", text.strip_suffix('\n').unwrap_or(&text)))
+                })?;
             }
         }
         Ok(lines)
@@ -105,6 +107,22 @@ impl<'a> Pages<'a> {
     }
 }
 
+/// Parses and converts the items on all cores.
+fn converted<T: DeserializeOwned, R: Send>(
+    items: &[Box<RawValue>],
+    convert: impl Fn(T) -> anyhow::Result<R> + Sync,
+) -> anyhow::Result<Vec<R>> {
+    let parts = in_parts(items, |part| {
+        let parsed = part
+            .iter()
+            .map(|item| serde_json::from_str(item.get()).map_err(CallError::from));
+        parsed
+            .map(|item| convert(item?))
+            .collect::<anyhow::Result<Vec<_>>>()
+    });
+    parts.into_iter().flatten_ok().collect()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -117,7 +135,17 @@ mod tests {
         let row = |item: &Resource| vec![item.name.clone()];
         let mut lines: Vec<String> = pages
             .iter()
-            .flat_map(|page| printing.lines(page, row).unwrap())
+            .flat_map(|page| {
+                printing
+                    .lines(
+                        &Vec::from_iter(
+                            page.iter()
+                                .map(|item| serde_json::value::to_raw_value(item).unwrap()),
+                        ),
+                        row,
+                    )
+                    .unwrap()
+            })
             .collect();
         lines.extend(printing.last_lines());
         anstream::adapter::strip_str(&lines.join("\n")).to_string()

@@ -34,8 +34,9 @@ pub(crate) fn out(text: impl std::fmt::Display) {
 /// Prints lines to stdout. Returns write errors so that the caller can stop once the reader has
 /// closed the pipe.
 pub(crate) fn write(lines: &[String]) -> io::Result<()> {
-    let mut stream = anstream::stdout().lock();
-    lines.iter().try_for_each(|line| writeln!(stream, "{line}"))
+    // Stdout would otherwise make a system call for each line.
+    let text = String::from_iter(lines.iter().flat_map(|line| [line, "\n"]));
+    anstream::stdout().lock().write_all(text.as_bytes())
 }
 
 /// Prints one event of a stream as a YAML document, or else as the `line` that the node sent.
