@@ -75,6 +75,8 @@ macro_rules! families {
             pub counted_routes: CountedRoutes,
             /// The routes that have their own label in `route_duration`.
             pub timed_routes: CountedRoutes,
+            /// The services that have their own label next to the other routes.
+            pub(super) timed_services: CountedRoutes,
             /// The consumers that have their own label in `policy_refusals`.
             pub counted_consumers: CountedRoutes,
             pub(super) named_routes: Arc<NamedRoutes>,
@@ -93,9 +95,10 @@ macro_rules! families {
             pub fn new() -> Metrics {
                 let registry = Arc::new(Registry::new());
                 $( let $field = make::$type(&registry, $name, concat!($($doc),+).trim(), &[$($($label),+)?]); )+
-                let [timed_routes, counted_consumers] = [TIMED_ROUTES_MAX; 2].map(CountedRoutes::with_names);
+                let [timed_routes, timed_services, counted_consumers] =
+                    [TIMED_ROUTES_MAX; 3].map(CountedRoutes::with_names);
                 Metrics {
-                    registry, timed_routes, counted_consumers, counted_routes: Default::default(),
+                    registry, timed_routes, timed_services, counted_consumers, counted_routes: Default::default(),
                     named_routes: Arc::default(), traffic: Arc::default(), durations: Arc::default(),
                     failing_scripts: Arc::default(), export: Arc::default(),
                     created: raftgate_base::time::wall(),
@@ -122,7 +125,7 @@ families! {
     /// Time from the request headers to the end of the response.
     request_duration: Histogram = "raftgate_request_duration_seconds";
     /// Time from the request headers to the end of the response, for requests routed to a service.
-    /// `route` is `*` after the first 1,000 routes.
+    /// `route` is `*` after the first 1,000 routes, and with it `service` after the first 1,000 services.
     route_duration: HistogramVec = "raftgate_route_duration_seconds" ["route", "service"];
     /// Time from sending a request to a backend until its response headers arrive.
     upstream_duration: Histogram = "raftgate_upstream_duration_seconds";

@@ -110,6 +110,7 @@ pub struct RouteSeries {
     durations: HistogramVec,
     counted: CountedRoutes,
     timed: CountedRoutes,
+    timed_services: CountedRoutes,
     named: Arc<NamedRoutes>,
 }
 
@@ -121,6 +122,7 @@ impl RouteSeries {
             durations: metrics.route_duration.clone(),
             counted: metrics.counted_routes.clone(),
             timed: metrics.timed_routes.clone(),
+            timed_services: metrics.timed_services.clone(),
             named: Arc::clone(&metrics.named_routes),
         })
     }
@@ -157,8 +159,13 @@ impl RouteSeries {
             } else {
                 self.timed.label(route)
             };
-            let histogram = self.durations.with_label_values(&[timed, service]);
-            if timed == route {
+            let timed_service = if timed == OTHER_ROUTES {
+                self.timed_services.label(service)
+            } else {
+                service
+            };
+            let histogram = self.durations.with_label_values(&[timed, timed_service]);
+            if timed == route && timed_service == service {
                 let durations = entry.durations.entry(service.into());
                 let (.., own) = durations
                     .or_insert_with(|| (histogram.clone(), Buckets::default(), Arc::default()));
@@ -457,6 +464,23 @@ mod tests {
             };
             assert_eq!(series(&metrics, "requests_total"), expected);
         }
+    }
+
+    #[test]
+    fn the_number_of_histograms_is_bounded_if_each_route_has_its_own_service() {
+        let metrics = Metrics::new();
+        let all = RouteSeries::new(&metrics);
+        for name in (0..3_000).map(|number| number.to_string()) {
+            all.handle(["Route", &name, &name, "GET", "200"])
+                .record(0.0);
+        }
+        let text = metrics.render();
+        assert_eq!(
+            text.matches("raftgate_route_duration_seconds_count")
+                .count(),
+            2_001
+        );
+        assert!(text.contains("_count{route=\"*\",service=\"*\"} 1000"));
     }
 
     #[test]
