@@ -17,7 +17,7 @@ use smol_str::SmolStr;
 
 use super::changes::{Area, route_of};
 use super::language::literal_start;
-use super::page::{identities, mirrors, own_pages, path_rewrites};
+use super::page::{identities, mirrors, own_pages, page_of, path_rewrites};
 use raftgate_table::index::ANY_HOST;
 use raftgate_table::index::by_key::{Routes, Services};
 use raftgate_table::index::rule::CompiledRoute;
@@ -42,6 +42,8 @@ pub(super) enum List<'a> {
     Host(&'a str),
     /// The matches of the rules that name a service, by the paths that the service gets.
     Service(&'a Name, Use),
+    /// The same for all services.
+    Pages,
 }
 
 /// One match of a rule under one of its hosts.
@@ -68,6 +70,8 @@ pub(super) struct Directory {
     /// The hashes of each service's [`identities`].
     identities: OrdMap<Name, Vec<u64>>,
     by_identity: OrdSet<(u64, Option<Name>)>,
+    /// The services whose directory or fallback changes the paths of their rules.
+    pub(super) moving: OrdSet<Name>,
 }
 
 /// The directory of the table that was examined last.
@@ -145,6 +149,7 @@ fn entries_of(route: &CompiledRoute) -> Vec<Listed> {
             .map(|(backend, usage)| List::Service(&backend.name, usage));
         let services = backends
             .chain(mirrors(rule).map(|name| List::Service(name, Use::Mirror)))
+            .chain([List::Pages])
             .map(hash)
             .collect_vec();
         let hosts = 0..rule.scope.hostnames.len() as u32;
@@ -217,12 +222,17 @@ impl Directory {
         let services = std::mem::replace(&mut self.services, table.services.clone());
         for service in services.difference(&table.services) {
             let name = &service.id.name;
+            self.moving.remove(name);
             for identity in self.identities.remove(name).unwrap_or_default() {
                 self.by_identity.remove(&(identity, Some(name.clone())));
             }
         }
         for service in table.services.difference(&services) {
             let name = &service.id.name;
+            if !page_of(table, name, "").is_empty() || service.spec.fallback_with_prefix().is_some()
+            {
+                self.moving.insert(name.clone());
+            }
             let hashes = identities(service).iter().map(hash).collect_vec();
             self.by_identity.extend(
                 hashes
@@ -240,6 +250,16 @@ impl Directory {
         listed
             .take_while(move |(own, _)| *own == wanted)
             .filter_map(|(_, name)| self.services.get(name.as_ref()?))
+    }
+
+    /// Returns a test of whether a service has one of these [`identities`].
+    pub(super) fn sharing(&self, identities: &[String]) -> impl Fn(&Name) -> bool + use<'_> {
+        let wanted = BTreeSet::from_iter(identities.iter().map(hash));
+        move |name| {
+            self.identities
+                .get(name)
+                .is_some_and(|own| own.iter().any(|identity| wanted.contains(identity)))
+        }
     }
 
     /// Returns true if a list has any match.

@@ -9,7 +9,6 @@ use super::request::Arrival;
 use raftgate_table::policy::{section_against_strangers, section_for_requests};
 use raftgate_table::{AttachedPolicy, RequestView};
 
-pub(super) const OPENINGS_MAX: usize = 20_000;
 const EXAMPLES_BYTES_MAX: usize = 300;
 
 /// An example request for each route, index of a rule, and service.

@@ -184,13 +184,12 @@ const CASES: &str = "\
 /a/b +keys, /a/{id} | /a/b +keys, /a/{name} |
 /a/b +keys, /a/{id} | /a/b +keys, /a/{*rest} | Hole /a/b/any, Loss /a/b/any";
 
-#[test]
-fn each_write_has_its_findings() {
+fn assert_findings_of_cases(base: &State) {
     let mut failures = Vec::new();
     for case in CASES.lines() {
         let line = format!(" {case} ");
         let (before, after, expected) = line.split(" | ").map(str::trim).collect_tuple().unwrap();
-        let old = with_routes(&basics(), before);
+        let old = with_routes(base, before);
         let found = summary(&examine(
             &table(&old),
             &table(&with_routes(&old, after)),
@@ -199,6 +198,32 @@ fn each_write_has_its_findings() {
         failures.extend((found != expected).then(|| format!("{case}\n  found {found}")));
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// Adds the services `PREFIX0`, `PREFIX1` and so on.
+fn with_services(state: &State, prefix: &str, count: usize, spec: &Value) -> State {
+    let documents = (0..count).map(|index| (format!("Service/{prefix}{index}"), spec.clone()));
+    changed(state, &Value::Object(documents.collect())).0
+}
+
+#[test]
+fn each_write_has_its_findings() {
+    assert_findings_of_cases(&basics());
+}
+
+#[test]
+fn the_findings_are_the_same_if_many_services_share_a_backend() {
+    let shared = with_services(
+        &basics(),
+        "twin",
+        10,
+        &json!({"endpoints": [{"address": "127.0.0.1:1"}]}),
+    );
+    let shared = with_services(&shared, "site", 10, &json!({"files": {"root": "www"}}));
+    assert_findings_of_cases(&shared);
+    // With so many services that move pages, the search indexes the backend's services.
+    let moving = json!({"files": {"root": "other", "path": "a"}});
+    assert_findings_of_cases(&with_services(&shared, "moving", 300, &moving));
 }
 
 #[test]

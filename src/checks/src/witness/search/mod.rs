@@ -1,5 +1,6 @@
 //! Builds the witnesses of the affected matches, alone and where they overlap with another.
 
+mod backend;
 mod pages;
 mod requests;
 mod rewrites;
@@ -19,7 +20,7 @@ use super::finding::{Class, Finding, Findings};
 use super::language::{FILLER, Solver, prefix};
 use super::monitor::Monitor;
 use super::nearby::ByHost;
-use super::openings::{OPENINGS_MAX, Openings};
+use super::openings::Openings;
 use super::page::{path_rewrites, rewrites};
 use super::request::{FileListener, Site, Witness};
 use raftgate_table::decision::CALL_TYPE;
@@ -29,6 +30,10 @@ use raftgate_table::{AttachedPolicy, Matched, Snapshot};
 
 /// The budget of a write, in the units of [`Solver`].
 pub(super) const WRITE_BUDGET: usize = 5_000_000;
+/// The further budget of a visit to the whole table, for each of its matches.
+const AREA_BUDGET: usize = 10 * WITNESS_COST;
+/// The number of probes that one call returns.
+const PROBES_MAX: usize = 20_000;
 const WITNESS_COST: usize = 50;
 pub(super) const FINDINGS_MAX: usize = 1_000;
 /// The number of other rules that the search for one witness gets around.
@@ -134,7 +139,7 @@ fn visit_all(
     let suspects = BTreeSet::new();
     let changes = Changes::between(table, table, &suspects);
     let [site, _] = sites([table; 2], listeners);
-    let solver = Solver::new(4 * WRITE_BUDGET);
+    let solver = Solver::new(4 * WRITE_BUDGET + AREA_BUDGET * all_areas(table).count());
     let mut search = Search {
         old: &site,
         new: &site,
@@ -172,7 +177,7 @@ pub fn probes(table: &Arc<Snapshot>, is_wanted: impl Fn(&Name) -> bool) -> (Vec<
                 }));
             }
         }
-        (all.len() < OPENINGS_MAX).then_some(())
+        (all.len() < PROBES_MAX).then_some(())
     });
     (all, is_incomplete)
 }
@@ -413,7 +418,6 @@ impl<'a> Search<'a> {
         let after = self.new.receive(witness);
         if let (Some(after), Some(openings)) = (&after, &mut self.openings) {
             after.note_openings(openings);
-            (openings.len() < OPENINGS_MAX).then_some(())?;
         } else if let Some(after) = &after {
             let decisions = after.decisions();
             let mut findings = self.new.holes_at(witness, after, &decisions, self.solver);

@@ -2,7 +2,7 @@
 //!
 //! A rewrite is reversed by trying each end of the page's path, and a real decision then shows where the URL leads.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 use crate::witness::Gate;
@@ -11,9 +11,10 @@ use itertools::{Itertools as _, iproduct};
 use raftgate_model::Name;
 use raftgate_model::spec::PathMatch;
 
+use super::backend::{Backend, Gates, Guarded};
 use super::{Search, WITNESS_COST, other_methods};
 use crate::witness::changes::Area;
-use crate::witness::directory::{Directory, List, Use};
+use crate::witness::directory::Directory;
 use crate::witness::finding::Class;
 use crate::witness::judge::is_open;
 use crate::witness::language::{FILLER, literal_start, prefix};
@@ -24,126 +25,7 @@ use crate::witness::page::{
 use crate::witness::request::{Arrival, Witness};
 use raftgate_table::decision::Decision;
 use raftgate_table::index::accepts;
-use raftgate_table::{AttachedPolicy, CompiledRule, Service, Snapshot};
-
-/// The policies of each former URL of a page, with one rule that had them.
-type Gates<'t> = Rc<Vec<(Vec<AttachedPolicy>, &'t CompiledRule)>>;
-
-/// The pages at which a guard may begin, each with the method and the policies of its rule.
-type Guarded = Rc<Vec<(PathMatch, Option<Method>, Vec<Name>)>>;
-
-/// The ways of the old table to the backend of one service.
-struct Backend<'t> {
-    directory: &'t Directory,
-    /// The old services that have this backend.
-    services: BTreeSet<&'t Name>,
-    entries: Vec<Entry<'t>>,
-    /// The indexes of the entries by the starts of their pages, if there are too many to visit each.
-    by_start: Option<ByStart<usize>>,
-    /// The known results of [`Search::guarded_pages`] and [`Search::former_gates`].
-    guarded: HashMap<String, Guarded>,
-    gates: HashMap<(String, Method), Gates<'t>>,
-}
-
-/// A service that rules name to reach a backend, directly or through fallbacks.
-struct Entry<'t> {
-    first: &'t Name,
-    last: &'t Service,
-    /// Whether the directory lists the rules by their pages. A file's directory or a fallback can change these.
-    keeps_paths: bool,
-}
-
-/// The number of entries of a backend up to which a lookup visits all.
-const VISITED_MAX: usize = 8;
-/// The uses of a service. An open way ends the search for a page's guards, so those come first.
-const USES: [Use; 3] = [Use::WithoutPolicies, Use::WithPolicies, Use::Mirror];
-
-fn by_start<'t>(directory: &'t Directory, entries: &[Entry<'t>]) -> ByStart<usize> {
-    let mut all = ByStart::default();
-    for ((index, entry), usage) in iproduct!(entries.iter().enumerate(), USES) {
-        for start in directory.starts_near(List::Service(entry.first, usage), "") {
-            all.at(if entry.keeps_paths { start } else { "" })
-                .push(index);
-        }
-    }
-    all
-}
-
-impl<'t> Backend<'t> {
-    /// Returns the entries that may lead to a page with this start.
-    fn entries_near(&self, start: &str) -> Vec<&Entry<'t>> {
-        match &self.by_start {
-            Some(all) => all
-                .near(start)
-                .sorted()
-                .dedup()
-                .map(|index| &self.entries[*index])
-                .collect(),
-            None => self.entries.iter().collect(),
-        }
-    }
-
-    /// Returns the ways of `old` to the backend of a new service, unless none of them can have a guard.
-    fn find(old: &'t Snapshot, directory: &'t Directory, service: &Service) -> Option<Backend<'t>> {
-        let identities = identities(service);
-        let same = identities
-            .iter()
-            .flat_map(|identity| directory.services_with(identity));
-        let mut entries = Vec::new();
-        for last in same.unique_by(|service| &service.id.name) {
-            let name = &last.id.name;
-            for first in [name].into_iter().chain(old.fronts_of(name)) {
-                let mut chain = old
-                    .service(first)
-                    .into_iter()
-                    .flat_map(|first| old.with_fallbacks(first));
-                let keeps_paths = page_of(old, name, "").is_empty()
-                    && chain.all(|service| service.spec.fallback_with_prefix().is_none());
-                entries.push(Entry {
-                    first,
-                    last,
-                    keeps_paths,
-                });
-            }
-        }
-        let may_have_guards = |entry: &Entry<'_>| {
-            old.guards.has_service(entry.first)
-                || [Use::WithPolicies, Use::Mirror]
-                    .into_iter()
-                    .any(|usage| directory.has(List::Service(entry.first, usage)))
-        };
-        (old.policies.guard_listeners() || entries.iter().any(may_have_guards)).then(|| Backend {
-            directory,
-            services: entries.iter().map(|entry| &entry.last.id.name).collect(),
-            by_start: (entries.len() > VISITED_MAX).then(|| by_start(directory, &entries)),
-            entries,
-            guarded: HashMap::new(),
-            gates: HashMap::new(),
-        })
-    }
-
-    /// Returns groups of alike areas, each with its service. `starts` selects them from one list of the directory.
-    fn ways(
-        &self,
-        old: &'t Snapshot,
-        entries: Vec<&Entry<'t>>,
-        starts: impl Fn(List<'_>) -> Vec<&'t str>,
-    ) -> impl Iterator<Item = (&'t Service, impl Iterator<Item = Area<'t>>)> {
-        let directory = self.directory;
-        iproduct!(USES, entries).flat_map(move |(usage, entry)| {
-            let list = List::Service(entry.first, usage);
-            let starts = if entry.keeps_paths {
-                starts(list)
-            } else {
-                directory.starts_near(list, "")
-            };
-            let groups = starts
-                .into_iter()
-                .flat_map(move |start| directory.groups(old, list, start));
-            groups.map(|group| (entry.last, group))
-        })
-    }
-}
+use raftgate_table::{AttachedPolicy, Snapshot};
 
 impl Arrival<'_> {
     /// Returns the services to which a decision leads, each with its page.
@@ -174,12 +56,12 @@ impl Arrival<'_> {
             .any(|(name, own)| own == *page && is_same(name))
     }
 
-    /// Returns the policies of each decision that leads to the page at one of the `services`.
-    fn gates_to(&self, services: &BTreeSet<&Name>, page: &str) -> Vec<Vec<AttachedPolicy>> {
+    /// Returns the policies of each decision that leads to the page at a service of the `backend`.
+    fn gates_to(&self, backend: &Backend<'_>, page: &str) -> Vec<Vec<AttachedPolicy>> {
         let leads = |decision: &Decision<'_>| {
             self.pages(decision)
                 .iter()
-                .any(|(name, own)| services.contains(name) && own == page)
+                .any(|(name, own)| (backend.has)(name) && own == page)
         };
         self.decisions()
             .into_iter()
@@ -249,9 +131,9 @@ impl<'a> Search<'a> {
         let entries = backend.entries_near(start);
         self.solver.spend(entries.len())?;
         let mut guarded = ByStart::default();
-        for (service, mut alike) in backend.ways(old, entries, |list| {
-            backend.directory.starts_near(list, start)
-        }) {
+        for (service, mut alike) in
+            backend.ways(entries, |list| backend.directory.starts_near(list, start))
+        {
             self.solver.spend(1)?;
             let is_guarded = |area: &Area<'_>| {
                 old.policies.guard_listeners() || old.guards.may_have_guards(area.rule)
@@ -352,7 +234,7 @@ impl<'a> Search<'a> {
     fn gates_through(
         &self,
         area: &Area<'_>,
-        services: &BTreeSet<&Name>,
+        backend: &Backend<'_>,
         page: &str,
         method: &Method,
     ) -> Option<Vec<Vec<AttachedPolicy>>> {
@@ -367,7 +249,7 @@ impl<'a> Search<'a> {
             gates.extend(
                 arrival
                     .iter()
-                    .flat_map(|arrival| arrival.gates_to(services, page)),
+                    .flat_map(|arrival| arrival.gates_to(backend, page)),
             );
         }
         Some(gates)
@@ -398,9 +280,9 @@ impl<'a> Search<'a> {
                     .values()
                     .any(|listener| listener.spec.hostname.is_some()));
         let mut gates: Vec<(Vec<AttachedPolicy>, _)> = Vec::new();
-        'ways: for (service, alike) in backend.ways(old, entries, |list| {
-            backend.directory.starts_above(list, page)
-        }) {
+        'ways: for (service, alike) in
+            backend.ways(entries, |list| backend.directory.starts_above(list, page))
+        {
             for area in alike {
                 self.solver.spend(1)?;
                 let patterns = pages_of(old, &area, &service.id.name);
@@ -410,7 +292,7 @@ impl<'a> Search<'a> {
                 {
                     break;
                 }
-                let found = self.gates_through(&area, &backend.services, page, method)?;
+                let found = self.gates_through(&area, backend, page, method)?;
                 let is_group_settled = !found.is_empty() && !hosts_differ;
                 for policies in found {
                     if !policies.iter().any(|attached| old.can_refuse(attached)) {
@@ -459,7 +341,7 @@ impl<'a> Search<'a> {
             if self
                 .old
                 .receive(witness)
-                .is_some_and(|former| !former.gates_to(&backend.services, &page).is_empty())
+                .is_some_and(|former| !former.gates_to(backend, &page).is_empty())
             {
                 continue;
             }
@@ -479,14 +361,12 @@ impl<'a> Search<'a> {
                 && let Some(mut finding) = arrival.finding(Class::Loss, policy, decision, rule)
             {
                 finding.service = service.to_string();
-                let former = backend
-                    .services
-                    .iter()
-                    .filter_map(|name| self.old.table.service(name))
-                    .filter(|former| {
-                        services_of(self.old.table, rule).any(|own| own.id == former.id)
-                    });
-                finding.page = Some((former.flat_map(|former| identities(former)).collect(), page));
+                let former =
+                    services_of(self.old.table, rule).filter(|own| (backend.has)(&own.id.name));
+                let former = former
+                    .sorted_by_key(|own| &own.id.name)
+                    .unique_by(|own| &own.id.name);
+                finding.page = Some((former.flat_map(identities).collect(), page));
                 settled.push(finding.policy.clone());
                 self.record(finding, witness)?;
             } else if witness.method == Method::GET {
