@@ -139,6 +139,11 @@ impl Budgets {
         self.free_for_windows() < self.window_bytes / 3 * 2
     }
 
+    /// Returns true if so little memory is used that long bodies may collect larger writes.
+    pub(super) fn has_spare_memory(&self) -> bool {
+        self.used()[0] < self.settings.get().buffer_memory() / 8
+    }
+
     /// Returns the used bytes of memory and of the disk.
     pub fn used(&self) -> [u64; 2] {
         [Medium::Memory, Medium::Disk]

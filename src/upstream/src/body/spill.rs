@@ -1,9 +1,9 @@
 //! The file of one body. It has no name, so the kernel frees it even after `kill -9`.
 //!
-//! Each byte is stored at its offset in the body. All methods except `new` and `reserve` may block.
+//! Each byte is stored at its offset in the body. All methods except `new`, `reserve` and `try_read` may block.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, IoSliceMut};
 use std::os::unix::fs::FileExt as _;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raftgate_base::descriptors;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use super::budget::{Lease, Medium, Payer, Shortage};
 
@@ -80,6 +80,17 @@ impl Spill {
         };
         self.lease.lock().shrink(bytes);
         Err(shortage)
+    }
+
+    /// Reads cached bytes. Returns `None` instead of blocking or failing.
+    pub(super) fn try_read(&self, offset: u64, room: &mut [u8]) -> Option<usize> {
+        let read = preadv2(
+            self.file.get()?,
+            &mut [IoSliceMut::new(room)],
+            offset,
+            ReadWriteFlags::NOWAIT,
+        );
+        read.ok().filter(|count| *count > 0)
     }
 
     pub(super) fn read(&self, offset: u64, mut bytes: Vec<u8>) -> io::Result<Bytes> {

@@ -23,6 +23,9 @@ use super::spill::Spill;
 const PIECE_BYTES_MIN: usize = 1024;
 /// The size of a body's start that tells its format.
 const START_BYTES: u64 = 64;
+/// The size of a write that is worth the switch to another thread, and the size of a read.
+const BATCH_BYTES: u64 = 1024 * 1024;
+const READ_BYTES: u64 = 80 * 1024;
 /// The amount of read bytes from which they are freed on the disk.
 const FREED_BYTES_MIN: u64 = 1024 * 1024;
 
@@ -39,7 +42,7 @@ pub(super) struct Piece {
 
 /// Bytes that count for a budget until their last slice is dropped, which may be in a connection's buffer.
 struct Counted {
-    bytes: Vec<u8>,
+    bytes: Bytes,
     _lease: Lease,
 }
 
@@ -55,8 +58,7 @@ impl Piece {
         Rc::new(Piece { bytes })
     }
 
-    fn counted(mut bytes: Vec<u8>, _lease: Lease) -> Rc<Piece> {
-        bytes.shrink_to_fit();
+    fn counted(bytes: Bytes, _lease: Lease) -> Rc<Piece> {
         Piece::uncounted(Bytes::from_owner(Counted { bytes, _lease }))
     }
 
@@ -85,6 +87,34 @@ struct Part {
 pub struct Cursor {
     offset: u64,
     reading: Option<JoinHandle<io::Result<Bytes>>>,
+}
+
+impl Cursor {
+    /// Reads up to `length` bytes of the file, on another thread unless they are cached.
+    fn poll_file(
+        &mut self,
+        spill: &Arc<Spill>,
+        length: usize,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<Bytes>> {
+        let task = match &mut self.reading {
+            Some(task) => task,
+            None => {
+                // Allocated here, because each blocking thread would keep the memory that it has used.
+                let mut room = vec![0; length];
+                if let Some(count) = spill.try_read(self.offset, &mut room) {
+                    room.truncate(count);
+                    return Poll::Ready(Ok(room.into()));
+                }
+                let (spill, offset) = (Arc::clone(spill), self.offset);
+                self.reading
+                    .insert(spawn_blocking(move || spill.read(offset, room)))
+            }
+        };
+        let read = ready!(Pin::new(task).poll(cx));
+        self.reading = None;
+        Poll::Ready(read?)
+    }
 }
 
 /// A running write.
@@ -210,8 +240,17 @@ impl Store {
         } else {
             let mut lease = self.account.lease(medium);
             lease.grow(bytes, own)?;
-            // The original may be part of a larger buffer.
-            let piece = Piece::counted(data.to_vec(), lease);
+            // The original may be part of a larger buffer, which matters little if it fills most of it and is on its
+            // way to the file.
+            let is_passing = self.disk.is_some() && bytes >= SHORT_BYTES_MAX;
+            let piece = Piece::counted(
+                if is_passing {
+                    data.clone()
+                } else {
+                    Bytes::copy_from_slice(data)
+                },
+                lease,
+            );
             *data = piece.lend();
             self.push(piece);
         }
@@ -242,12 +281,13 @@ impl Store {
             self.parts.push_back(Part {
                 start: self.length - small.len() as u64,
                 end: self.length,
-                piece: Some(Piece::counted(small, lease)),
+                piece: Some(Piece::counted(small.into_boxed_slice().into(), lease)),
             });
         }
     }
 
-    /// Appends `data`, and first moves the earlier bytes to the file if they would exceed a short body.
+    /// Appends `data`, and first moves the earlier bytes to the file if they would exceed a short body. While the node
+    /// has memory to spare, further writes collect up to [`BATCH_BYTES`].
     ///
     /// # Errors
     ///
@@ -263,6 +303,12 @@ impl Store {
                 return Poll::Ready(self.keep(data));
             }
             if self.disk.as_ref().is_none_or(|disk| disk.writing.is_none()) {
+                let may_batch = self.disk.is_some()
+                    && self.in_memory() + data.len() as u64 <= BATCH_BYTES
+                    && self.account.budgets.has_spare_memory();
+                if may_batch && self.keep(data).is_ok() {
+                    return Poll::Ready(Ok(()));
+                }
                 self.begin_write()?;
             }
             ready!(self.poll_write(cx))?;
@@ -358,14 +404,8 @@ impl Store {
             }) => piece.lend().slice((offset - start) as usize..),
             Some(Part { end, .. }) => {
                 let disk = self.disk.as_ref().ok_or(io::ErrorKind::NotFound)?;
-                let task = cursor.reading.get_or_insert_with(|| {
-                    // Allocated here, because each blocking thread would keep the memory that it has used.
-                    let (spill, room) = (Arc::clone(&disk.spill), vec![0; (end - offset) as usize]);
-                    spawn_blocking(move || spill.read(offset, room))
-                });
-                let read = ready!(Pin::new(task).poll(cx));
-                cursor.reading = None;
-                read??
+                let length = READ_BYTES.min(end - offset) as usize;
+                ready!(cursor.poll_file(&disk.spill, length, cx))?
             }
             None => {
                 let (small, _) = self.tail.as_ref().ok_or(io::ErrorKind::NotFound)?;

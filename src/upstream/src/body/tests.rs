@@ -66,6 +66,13 @@ async fn fill(store: &mut Store) -> (&'static str, u64) {
     }
 }
 
+/// Returns a body that holds memory. With an eighth of the budget, the other bodies collect no batches.
+fn holding(budgets: &Arc<Budgets>, bytes: usize) -> Store {
+    let mut store = Store::of(Payer::of_node(budgets));
+    store.keep(&mut vec![0; bytes].into()).unwrap();
+    store
+}
+
 #[tokio::test]
 async fn a_body_that_is_kept_twice_has_one_copy() {
     let (budgets, _dir) = budgets(|_| {});
@@ -104,6 +111,8 @@ async fn any_order_of_writes_and_reads_returns_the_bytes_and_the_budget() {
         budgets(|config| (config.memory, config.disk) = (Some(8 << 20), Some(64 << 20)));
     for seed in 0..20 {
         let mut random = fastrand::Rng::with_seed(seed);
+        let (held, batch) = [(1024 * KIB, 100 * KIB), (0, 1024 * KIB)][seed as usize % 2];
+        let other = holding(&budgets, held);
         let (mut store, mut cursor) = (store_of(&budgets, 1), Cursor::default());
         let (mut written, mut received) = (Vec::new(), Vec::new());
         let mut unkept = None;
@@ -123,7 +132,10 @@ async fn any_order_of_writes_and_reads_returns_the_bytes_and_the_budget() {
                 store.discard(&cursor);
             }
             // A write in flight keeps a piece that the reader has passed, next to the newest one.
-            assert!(budgets.used()[0] <= 2 * 100 * 1024, "seed {seed}");
+            assert!(
+                budgets.used()[0] <= (held + batch + 100 * KIB) as u64,
+                "seed {seed}"
+            );
         }
         while let Some(bytes) = read(&store, &mut cursor).await {
             received.extend(bytes);
@@ -131,14 +143,29 @@ async fn any_order_of_writes_and_reads_returns_the_bytes_and_the_budget() {
         }
         assert!(received == written, "seed {seed}");
         assert_eq!(dir.path().read_dir().unwrap().count(), 0);
-        drop(store);
+        drop((store, other));
         until("the budgets are free", || budgets.used() == [0, 0]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_long_body_collects_batches_only_while_memory_is_spare() {
+    let (budgets, _dir) = budgets(|config| config.memory = Some(16 << 20));
+    for (held, expected) in [(0, 1024 * KIB), (2048 * KIB, 64 * KIB)] {
+        let _other = holding(&budgets, held);
+        let (mut store, mut highest) = (store_of(&budgets, 1), 0);
+        for _ in 0..100 {
+            keep(&mut store, &[7; 32 * KIB]).await.unwrap();
+            highest = highest.max(budgets.used()[0] as usize - held);
+        }
+        assert_eq!(highest, expected);
     }
 }
 
 #[tokio::test]
 async fn each_client_takes_at_most_as_much_as_it_leaves() {
     let (budgets, _dir) = budgets(|_| {});
+    let _other = holding(&budgets, 128 * KIB);
     let [mut first, mut again, mut second] = [1, 1, 2].map(|client| store_of(&budgets, client));
     assert_eq!(fill(&mut first).await, ("client_share", 4096 + 64));
     assert_eq!(fill(&mut again).await, ("client_share", 64));
