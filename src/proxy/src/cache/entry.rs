@@ -13,6 +13,7 @@ use raftgate_observe::Counter;
 use raftgate_table::Snapshot;
 use smol_str::SmolStr;
 
+use super::copies::Copied;
 use super::rules::{Terms, elements};
 use super::store::Owner;
 
@@ -59,6 +60,7 @@ pub(crate) struct Entry {
     version: Version,
     headers: Box<[(HeaderName, HeaderValue)]>,
     pub(crate) body: Bytes,
+    pub(super) copy: OnceLock<Copied>,
     pub(crate) requested_at: Instant,
     /// The status version at which the fetch began.
     pub(crate) status_version: u64,
@@ -98,6 +100,7 @@ impl Entry {
             version: response.version(),
             headers: headers.collect(),
             body: Bytes::new(),
+            copy: OnceLock::new(),
             requested_at: origin.requested_at,
             status_version: origin.status_version,
             checked_version: AtomicU64::new(origin.status_version),

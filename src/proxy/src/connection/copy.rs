@@ -134,7 +134,7 @@ impl Direction {
     ) -> Poll<io::Result<io::Result<()>>> {
         if let Some((socket, _)) = from.plain().zip(to.plain()).filter(|_| self.is_bulk) {
             ready!(socket.poll_read_ready(cx))?;
-            self.piped = Pipe::fill(socket)?;
+            self.piped = Pipe::fill(socket, u64::MAX)?;
             if let Some(pipe) = &self.piped {
                 self.is_bulk = pipe.len() >= BULK_BYTES;
                 return Poll::Ready(Ok(Ok(())));

@@ -208,7 +208,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Watched<I> {
         cx: &mut Context<'_>,
         mut slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let Some(parts) = self.connection.http1.file_parts.get()
+        if let Some(parts) = self.connection.http1.parts.get()
             && let Some((socket, first)) = (self.plain)(&self.io).zip(slices.first())
         {
             slices = parts.ordinary(slices)?;

@@ -17,7 +17,6 @@
 
 pub(super) mod copy;
 mod deadlines;
-pub(crate) mod file_parts;
 mod flood_limit;
 mod framing_guard;
 mod http1;
@@ -27,9 +26,10 @@ mod huffman;
 mod io;
 mod lingering_close;
 mod min_rate;
+pub(crate) mod parts;
 mod peer;
 mod pending;
-mod pipes;
+pub(crate) mod pipes;
 mod registration;
 pub(super) mod revocation;
 pub(super) mod shedding;
@@ -120,7 +120,7 @@ pub(super) struct Downstream {
 struct Http1State {
     /// Whether hyper writes directly to a TCP socket.
     is_plain: Cell<bool>,
-    file_parts: OnceCell<Box<file_parts::FileParts>>,
+    parts: OnceCell<Box<parts::Parts>>,
     /// Whether the connection has been idle long enough to free its buffers.
     should_rest: Cell<bool>,
     /// Whether all responses have been fully written and no further request has started.
@@ -384,7 +384,10 @@ impl Downstream {
     /// Returns a number that grows with each byte of the current exchange's bodies.
     pub(super) fn body_bytes(&self) -> u64 {
         let upload = self.exchange.progress.borrow();
-        self.exchange.response_bytes.get()
+        self.exchange
+            .response_bytes
+            .get()
+            .saturating_sub(self.bytes_in_parts())
             + upload.as_ref().map_or(0, |upload| upload.total_bytes())
     }
 

@@ -24,7 +24,7 @@ thread_local! {
 
 /// A pipe with bytes that their receiver has not accepted yet.
 #[derive(Debug)]
-pub(super) struct Pipe {
+pub(crate) struct Pipe {
     /// The ends, which are absent only while the pipe is dropped.
     ends: Option<(OwnedFd, OwnedFd)>,
     bytes: usize,
@@ -33,7 +33,7 @@ pub(super) struct Pipe {
 impl Pipe {
     /// Reads from `socket` into a pipe. Returns `None` if an ordinary read must follow: `splice` cannot tell the end of
     /// the input or an empty socket from urgent data.
-    pub(super) fn fill(socket: &TcpStream) -> io::Result<Option<Pipe>> {
+    pub(crate) fn fill(socket: &TcpStream, bytes_max: u64) -> io::Result<Option<Pipe>> {
         let create = || {
             let ends = pipe_with(PipeFlags::NONBLOCK | PipeFlags::CLOEXEC).ok()?;
             // A pipe of the default size works too.
@@ -47,14 +47,8 @@ impl Pipe {
             return Ok(None);
         };
         IN_USE.set(IN_USE.get() + 1);
-        let read = splice(
-            socket,
-            None,
-            &ends.1,
-            None,
-            PIPE_BYTES,
-            SpliceFlags::NONBLOCK,
-        );
+        let length = bytes_max.min(PIPE_BYTES as u64) as usize;
+        let read = splice(socket, None, &ends.1, None, length, SpliceFlags::NONBLOCK);
         let pipe = Pipe {
             ends: Some(ends),
             bytes: read.unwrap_or(0),
@@ -66,8 +60,27 @@ impl Pipe {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes
+    }
+
+    /// Writes as much as the socket accepts.
+    pub(super) fn send(&mut self, socket: &TcpStream) -> io::Result<usize> {
+        let (output, _) = self.ends.as_ref().ok_or(Errno::BADF)?;
+        let count = splice(
+            output,
+            None,
+            socket,
+            None,
+            self.bytes,
+            SpliceFlags::NONBLOCK,
+        )?;
+        self.bytes -= count;
+        if count == 0 {
+            Err(io::ErrorKind::WriteZero.into())
+        } else {
+            Ok(count)
+        }
     }
 
     /// Writes all bytes to `socket`, and adds them to `written`.
@@ -77,26 +90,11 @@ impl Pipe {
         socket: &TcpStream,
         written: &mut usize,
     ) -> Poll<io::Result<()>> {
-        while let Some((output, _)) = self.ends.as_ref().filter(|_| self.bytes > 0) {
+        while self.bytes > 0 {
             ready!(socket.poll_write_ready(cx))?;
-            let write = || {
-                Ok(splice(
-                    output,
-                    None,
-                    socket,
-                    None,
-                    self.bytes,
-                    SpliceFlags::NONBLOCK,
-                )?)
-            };
-            match socket.try_io(Interest::WRITABLE, write) {
-                Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Ok(count) => {
-                    self.bytes -= count;
-                    *written += count;
-                }
+            match socket.try_io(Interest::WRITABLE, || self.send(socket)) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Poll::Ready(Err(error)),
+                sent => *written += sent?,
             }
         }
         Poll::Ready(Ok(()))

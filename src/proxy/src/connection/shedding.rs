@@ -141,11 +141,10 @@ impl Downstream {
         };
         // The last pieces of responses stay in the connection after their streams have ended.
         let of_streams = self.http2.streams.get() as u64 * STALLED_BYTES;
-        let of_files = self.http1.file_parts.get().map_or(0, |parts| parts.bytes());
         own.max(
             self.unsent_bytes
                 .get()
-                .saturating_sub(of_streams + of_files),
+                .saturating_sub(of_streams + self.bytes_in_parts()),
         )
     }
 }

@@ -25,7 +25,7 @@ use raftgate_table::{Matched, is_grpc};
 use raftgate_upstream::ClientBody;
 
 use super::Incoming;
-use super::respond::body::Transform;
+use super::respond::streamed::Transform;
 
 const GRPC: &str = "application/grpc";
 /// The first byte of the message that has the trailers.

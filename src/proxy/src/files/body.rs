@@ -11,7 +11,7 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::disk::Handle;
-use crate::connection::file_parts::{FileParts, PART_BYTES_MAX};
+use crate::connection::parts::{PART_BYTES_MAX, Part, Parts, placeholder};
 
 const CHUNK_BYTES: u64 = 64 * 1024;
 
@@ -20,6 +20,8 @@ const CHUNK_BYTES: u64 = 64 * 1024;
 pub(crate) struct FileBody {
     file: Arc<Handle>,
     rest: Range<u64>,
+    /// The bytes at the start of `rest` that are queued as a part, but have no placeholder yet.
+    queued: u64,
     /// The read that had to go to a blocking thread.
     reading: Option<JoinHandle<io::Result<Vec<u8>>>>,
 }
@@ -30,32 +32,37 @@ impl FileBody {
         FileBody {
             file,
             rest,
+            queued: 0,
             reading,
         }
     }
 
-    /// Works like `poll_frame`, but leaves large parts in the kernel if they seem to be cached. The last byte is always
-    /// read, so that the body does not end before the other parts are sent.
+    /// Works like `poll_frame`, but leaves large parts in the kernel if they seem to be cached. The last byte has a
+    /// placeholder of its own, so that the body does not end before most of its last part is sent.
     pub(crate) fn poll_parts(
         &mut self,
         cx: &mut Context<'_>,
-        parts: &FileParts,
+        parts: &Parts,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         if parts.has_failed() {
             return Poll::Ready(Some(Err(io::ErrorKind::UnexpectedEof.into())));
         }
         let Range { start, end } = self.rest;
-        if end - start > CHUNK_BYTES && self.reading.is_none() {
-            let part = start..(start + PART_BYTES_MAX as u64).min(end - 1);
+        if self.queued == 0 && end - start > CHUNK_BYTES && self.reading.is_none() {
+            let part = start..end.min(start + PART_BYTES_MAX as u64);
             let is_cached = |offset| self.file.try_read(&mut [0], offset).is_some();
             if is_cached(part.start) && is_cached(part.end - 1) {
-                self.rest.start = part.end;
-                return Poll::Ready(Some(Ok(Frame::data(
-                    parts.add(Arc::clone(&self.file), part),
-                ))));
+                self.queued = part.end - part.start;
+                parts.add(Part::File(Arc::clone(&self.file), part));
             }
         }
-        Pin::new(self).poll_frame(cx)
+        if self.queued == 0 {
+            return Pin::new(self).poll_frame(cx);
+        }
+        let length = self.queued.min(end - start - 1).max(1);
+        self.queued -= length;
+        self.rest.start += length;
+        Poll::Ready(Some(Ok(Frame::data(placeholder(length as usize)))))
     }
 
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Vec<u8>>> {

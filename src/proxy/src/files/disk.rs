@@ -2,12 +2,14 @@
 
 use std::cell::RefCell;
 use std::ffi::OsString;
-use std::io::{self, IoSliceMut};
+use std::fs::File;
+use std::io::{self, IoSliceMut, Write as _};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::Stat;
+use raftgate_base::descriptors;
+use rustix::fs::{MemfdFlags, Stat, memfd_create};
 use rustix::io::{Errno, ReadWriteFlags, pread, preadv2};
 use tokio::sync::Semaphore;
 
@@ -118,6 +120,13 @@ impl Handle {
         Handle { file, disk }
     }
 
+    /// Returns an anonymous file with these bytes, unless descriptors or memory are short.
+    pub(crate) fn in_memory(bytes: &[u8]) -> Option<Handle> {
+        let mut file = File::from(memfd_create("cached", MemfdFlags::CLOEXEC).ok()?);
+        let is_written = !descriptors::is_kept_from_clients(&file) && file.write_all(bytes).is_ok();
+        is_written.then(|| Handle::new(file.into(), Disk::Memory))
+    }
+
     /// Reads at `offset`. The call may block.
     pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         Ok(pread(
@@ -133,14 +142,13 @@ impl Handle {
         socket: impl AsFd,
         mut offset: u64,
         length: usize,
-    ) -> io::Result<usize> {
-        let file = self.file.as_ref().ok_or(Errno::BADF)?;
-        Ok(rustix::fs::sendfile(
+    ) -> Result<usize, Errno> {
+        rustix::fs::sendfile(
             socket,
-            file,
+            self.file.as_ref().ok_or(Errno::BADF)?,
             Some(&mut offset),
             length,
-        )?)
+        )
     }
 
     /// Reads at `offset`, unless that would block or fail.

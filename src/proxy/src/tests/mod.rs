@@ -41,7 +41,7 @@ mod http3;
 mod identity_headers;
 mod inputs;
 mod kept;
-mod large_files;
+mod large_bodies;
 mod limits;
 mod listeners;
 mod login;

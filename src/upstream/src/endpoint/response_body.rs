@@ -1,12 +1,14 @@
 //! The body of a backend's response. The body owns the connection and returns it to the pool when
 //! done.
 
+use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use tokio::net::TcpStream;
 
 use super::Endpoint;
 use crate::error::ExchangeError;
@@ -86,6 +88,32 @@ impl UpstreamBody {
     /// Returns true if the body needs nothing further from the endpoint.
     pub fn has_arrived(&self) -> bool {
         matches!(self.0, BodyKind::Done | BodyKind::Whole(_))
+    }
+
+    /// Lets `read` take up to a given number of the body's bytes from the socket. It returns their number with its
+    /// result. After `None`, `poll_frame` must be called, which also reads the last byte and reports any error.
+    pub fn poll_direct<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        read: impl FnOnce(&TcpStream, u64) -> io::Result<Option<(usize, T)>>,
+    ) -> Poll<Option<T>> {
+        let BodyKind::Http1 { connection, .. } = &mut self.0 else {
+            return Poll::Ready(None);
+        };
+        let Some((socket, left)) = connection.direct() else {
+            return Poll::Ready(None);
+        };
+        let result = ready!(socket.poll_read_ready(cx)).and_then(|()| read(socket, *left - 1));
+        Poll::Ready(match result {
+            Ok(taken) => taken.map(|(count, result)| {
+                *left -= count as u64;
+                result
+            }),
+            Err(error) => {
+                self.0 = BodyKind::Broken(Some(ExchangeError::Http1(error.into())));
+                None
+            }
+        })
     }
 
     /// Returns the connection to its endpoint.

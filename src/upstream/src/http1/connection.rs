@@ -224,6 +224,18 @@ impl Http1 {
         }
     }
 
+    /// Returns the socket and the rest of the body's length, if that rest can be read from the socket as it is.
+    pub(crate) fn direct(&mut self) -> Option<(&tokio::net::TcpStream, &mut u64)> {
+        match (&self.wire, &mut self.content) {
+            (Wire::Clear(socket), Content::Length(left))
+                if self.incoming.is_empty() && self.outgoing.is_done() =>
+            {
+                Some((socket, left))
+            }
+            _ => None,
+        }
+    }
+
     /// Takes the whole response body if it arrived with the headers and the request is fully sent.
     pub(crate) fn take_whole(&mut self) -> Option<Bytes> {
         let is_whole = matches!(self.content, Content::Length(length) if length == self.incoming.input.len() as u64);

@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 
+use super::copies::{COPIED_BYTES_MIN, Copies};
 use super::entry::{Entry, Key};
 pub(crate) use super::eviction::Owner;
 use super::eviction::{Queues, Slot};
 use super::flights::Flights;
+use crate::files::disk::Handle;
 
 /// The number of entries for one key.
 const VARIANTS_MAX: usize = 16;
@@ -46,6 +48,7 @@ pub(crate) struct Store {
     hasher: foldhash::quality::RandomState,
     shards: [RwLock<Shard>; SHARDS],
     ledger: Mutex<Ledger>,
+    copies: Arc<Copies>,
     pub(crate) flights: Flights,
 }
 
@@ -122,6 +125,7 @@ impl Store {
             hasher: Default::default(),
             shards: std::array::from_fn(|_| RwLock::default()),
             ledger: Mutex::default(),
+            copies: Arc::default(),
             flights: Flights::default(),
         }
     }
@@ -224,10 +228,22 @@ impl Store {
         ledger.of_urls.remove(&(self.url_hash(&slot.key), hash));
     }
 
+    /// Returns a file with the body of a large entry, if there is room for one.
+    pub(crate) fn file_of(&self, entry: &Entry) -> Option<Arc<Handle>> {
+        if entry.copy.get().is_none() && entry.body.len() >= COPIED_BYTES_MIN {
+            // Another worker may have been quicker.
+            let _ = entry
+                .copy
+                .set(self.copies.add(&entry.body, self.capacity())?);
+            self.make_room(&mut self.ledger(), &entry.owner, 0);
+        }
+        entry.copy.get().map(|copy| Arc::clone(&copy.file))
+    }
+
     /// Evicts entries until `bytes` more of `owner` fit.
     fn make_room(&self, ledger: &mut Ledger, owner: &Owner, bytes: usize) {
         let incoming = bytes + ledger.filling.get(owner).map_or(0, |it| *it);
-        let needed = bytes + ledger.filling.values().sum::<usize>();
+        let needed = bytes + self.copies.bytes() + ledger.filling.values().sum::<usize>();
         while ledger.queues.bytes + needed > self.capacity()
             && let Some(slot) = ledger.queues.evict((owner, incoming))
         {

@@ -14,7 +14,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use raftgate_upstream::ClientBody;
 
 use crate::exchange::Incoming;
-use crate::exchange::respond::body::Transform;
+use crate::exchange::respond::streamed::Transform;
 use crate::message::tokens::{ADDED_BYTES, Prompt, TokenScanner, hide_added_event};
 
 /// The length from which an unfinished event cannot be the one with the usage.

@@ -19,7 +19,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{is_stream, note_shortage};
 use crate::exchange::exchange_record::EndpointGuard;
-use crate::exchange::respond::body::{BodyError, Streamed};
+use crate::exchange::respond::body::BodyError;
+use crate::exchange::respond::streamed::Streamed;
 
 /// Returns true unless a response with these headers must stream.
 pub(in crate::exchange) fn may_buffer(headers: &HeaderMap) -> bool {

@@ -36,11 +36,13 @@ use super::forward::{Destination, Forwarded, SendOptions, overload, within};
 use super::prepare::Prepared;
 use super::prepare::backend::Backend;
 use super::respond::{Content, Reply, respond, respond_with};
+use crate::cache::copies::COPIED_BYTES_MIN;
 use crate::cache::entry::{CACHE_TAG, Entry, Key, selecting};
 use crate::cache::flights::Turn;
 use crate::cache::rules::date;
 use crate::cache::store::Store;
 use crate::connection::Downstream;
+use crate::files::body::FileBody;
 use crate::files::conditions::{Selection, Version};
 use crate::message::error::ProxyError;
 
@@ -423,10 +425,17 @@ impl Cached<'_> {
         head.headers_mut().insert(AGE, age.into());
         let mut number = itoa::Buffer::new();
         let ttl = number.format(entry.terms.lifetime.as_secs().cast_signed() - age.cast_signed());
-        with_parameters(
-            self.select(head, entry.body.clone()),
-            [status, "; ttl=", ttl],
-        )
+        let mut reply = self.select(head, entry.body.clone());
+        if let Content::Buffered(body) = &reply.content
+            && body.len() >= COPIED_BYTES_MIN
+            && self.routed.connection.parts().is_some()
+            && let Some(file) = self.store.file_of(entry)
+        {
+            // The selected bytes are a slice of the entry's.
+            let start = (body.as_ptr().addr() - entry.body.as_ptr().addr()) as u64;
+            reply.content = Content::File(FileBody::new(file, start..start + body.len() as u64));
+        }
+        with_parameters(reply, [status, "; ttl=", ttl])
     }
 
     fn selection<B>(&self, head: &Response<B>, size: usize) -> Selection {

@@ -41,7 +41,7 @@ use self::trace::Tracing;
 use super::bill::Bill;
 use super::forward::outcome::BreakerOutcome;
 use crate::connection::Downstream;
-use crate::connection::file_parts::FileParts;
+use crate::connection::parts::Parts;
 use crate::connection::revocation::Cause;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::RequestId;
@@ -360,8 +360,8 @@ impl ExchangeRecord {
         self.connection.must_end()
     }
 
-    pub(crate) fn file_parts(&self) -> Option<&FileParts> {
-        self.connection.file_parts()
+    pub(crate) fn parts(&self) -> Option<&Parts> {
+        self.connection.parts()
     }
 
     /// Reads or changes the entry by which drains know the exchange.

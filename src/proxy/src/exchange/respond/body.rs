@@ -1,9 +1,7 @@
 //! The response body sent to a client. It is streamed, counted, and limited by the exchange's
 //! deadline.
 
-use std::cell::RefCell;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
@@ -16,6 +14,7 @@ use thiserror::Error;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::compressed_body::CompressedBody;
+use super::streamed::{SharedTransform, Streamed};
 use crate::cache::fill::FillingBody;
 use crate::connection::revocation::Cause;
 use crate::exchange::buffer::response::BufferedBody;
@@ -33,8 +32,6 @@ use crate::message::headers::remove_hop_by_hop;
 /// megabytes, and thousands of large responses could delay other requests for seconds. A smaller
 /// value makes large responses more expensive.
 const TURN_BYTES: usize = 512 * 1024;
-/// The size of the parts in which a body in memory is compressed.
-const PART_BYTES: usize = 64 * 1024;
 
 /// The reason why a response body ended early. Over HTTP/1.1 the only way to report it is to close
 /// the client's connection.
@@ -76,107 +73,6 @@ enum BodyKind {
     Streamed(Streamed),
     Compressed(Box<CompressedBody>),
     Failed(BodyError),
-}
-
-/// A step that reads or changes the pieces of a body.
-pub(crate) trait Transform: std::fmt::Debug {
-    /// Returns the bytes to send for a piece. Only the last one must leave none behind.
-    fn pass(&mut self, data: Bytes, is_last: bool) -> std::io::Result<Bytes>;
-
-    /// Returns the number of bytes that are left behind, or `None` if the body's length changes.
-    fn held_bytes(&self) -> Option<usize>;
-}
-
-type SharedTransform = Rc<RefCell<dyn Transform>>;
-
-/// A body that arrives in parts.
-#[derive(Debug)]
-pub(in crate::exchange) enum Streamed {
-    Backend(UpstreamBody),
-    File(FileBody),
-    /// The rest of a body in memory.
-    Buffered(Bytes),
-    Filling(Box<FillingBody>),
-    /// A backend's body that a task reads ahead.
-    ReadAhead(Box<BufferedBody>),
-    Transformed(Box<Streamed>, SharedTransform),
-}
-
-impl Streamed {
-    #[inline]
-    pub(in crate::exchange) fn poll_frame(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        match self {
-            Streamed::Backend(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::Broken),
-            Streamed::File(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::File),
-            Streamed::Filling(body) => Pin::new(&mut **body)
-                .poll_frame(cx)
-                .map_err(BodyError::Broken),
-            Streamed::ReadAhead(body) => body.poll_frame(cx),
-            Streamed::Transformed(body, step) => body.poll_through(step, cx),
-            Streamed::Buffered(rest) => {
-                let part = rest.split_to(rest.len().min(PART_BYTES));
-                Poll::Ready((!part.is_empty()).then(|| Ok(Frame::data(part))))
-            }
-        }
-    }
-
-    #[inline(never)]
-    fn poll_through(
-        &mut self,
-        step: &SharedTransform,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        loop {
-            let frame = std::task::ready!(self.poll_frame(cx)?);
-            if frame.is_none() {
-                *self = Streamed::Buffered(Bytes::new());
-            }
-            let data = match frame.map_or(Ok(Bytes::new()), Frame::into_data) {
-                Ok(data) => data,
-                Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
-            };
-            let is_last = self.is_end_stream();
-            let data = step
-                .borrow_mut()
-                .pass(data, is_last)
-                .map_err(BodyError::Compression)?;
-            if is_last || !data.is_empty() {
-                return Poll::Ready((!data.is_empty()).then(|| Ok(Frame::data(data))));
-            }
-        }
-    }
-
-    pub(in crate::exchange) fn is_end_stream(&self) -> bool {
-        match self {
-            Streamed::Backend(body) => body.is_end_stream(),
-            Streamed::File(body) => body.is_end_stream(),
-            Streamed::Filling(body) => body.is_end_stream(),
-            Streamed::ReadAhead(body) => body.is_end_stream(),
-            Streamed::Buffered(rest) => rest.is_empty(),
-            Streamed::Transformed(body, step) => {
-                body.is_end_stream() && step.borrow().held_bytes().is_none_or(|held| held == 0)
-            }
-        }
-    }
-
-    pub(in crate::exchange) fn size_hint(&self) -> SizeHint {
-        match self {
-            Streamed::Backend(body) => body.size_hint(),
-            Streamed::File(body) => body.size_hint(),
-            Streamed::Filling(body) => body.size_hint(),
-            Streamed::ReadAhead(body) => body.size_hint(),
-            Streamed::Transformed(body, step) => {
-                let both = body.size_hint().exact().zip(step.borrow().held_bytes());
-                both.map_or_else(SizeHint::new, |(length, held)| {
-                    SizeHint::with_exact(length + held as u64)
-                })
-            }
-            Streamed::Buffered(rest) => SizeHint::with_exact(rest.len() as u64),
-        }
-    }
 }
 
 /// The number of bytes sent since the task last yielded.
@@ -480,12 +376,11 @@ impl Body for ResponseBody {
         }
         let polled = match &mut this.source {
             // Only a body that no further step reads may consist of placeholders.
-            BodyKind::Streamed(Streamed::File(body))
+            BodyKind::Streamed(body)
                 if this.web_call.is_none()
-                    && let Some(parts) =
-                        this.record.as_ref().and_then(|record| record.file_parts()) =>
+                    && let Some(record) = &this.record =>
             {
-                body.poll_parts(cx, parts).map_err(BodyError::File)
+                body.poll_for(record, cx)
             }
             BodyKind::Streamed(body) => body.poll_frame(cx),
             BodyKind::Compressed(body) => Pin::new(body).poll_frame(cx),

@@ -12,7 +12,8 @@ use http_body::{Body, Frame, SizeHint};
 use raftgate_model::spec::ContentCoding;
 use zstd::stream::write::Encoder as ZstdEncoder;
 
-use super::body::{BodyError, Streamed};
+use super::body::BodyError;
+use super::streamed::Streamed;
 
 /// The fastest compression level, as used by other gateways. gzip also uses its fastest level.
 const ZSTD_LEVEL: i32 = 1;

@@ -3,6 +3,7 @@
 
 pub(crate) mod body;
 mod compressed_body;
+pub(crate) mod streamed;
 
 use std::sync::Arc;
 use std::time::Instant;
