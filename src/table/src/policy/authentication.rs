@@ -321,7 +321,10 @@ pub(super) fn is_token(text: &str) -> bool {
 }
 
 pub(super) fn key_credential(key: &str) -> Credential {
-    Credential::ApiKey(hex::encode(Sha256::digest(key.as_bytes())).into())
+    // `hex::encode` takes several times as long, and both calls succeed for these lengths and digits.
+    let mut digits = [0; 64];
+    let _ = hex::encode_to_slice(Sha256::digest(key.as_bytes()), &mut digits);
+    Credential::ApiKey(str::from_utf8(&digits).unwrap_or_default().into())
 }
 
 fn api_key<'q>(
