@@ -128,10 +128,19 @@ async fn a_caller_is_found_and_blocked_on_all_nodes_across_a_restart_until_the_b
     assert_eq!(cluster.table(0).await.unwrap().0, revision);
     succeeds(&cluster, 0, &format!("undo {revision} --yes"), "").await;
     succeeds(&cluster, 0, "unblock --consumer acme --wait", "confirmed").await;
-    succeeds(&cluster, 0, "block 127.8.0.1 --for 3s --wait", "confirmed").await;
+
+    cluster.nodes[2].kill();
+    fails(&cluster, "block 192.0.2.1 --wait", "have not confirmed it").await;
+    succeeds(
+        &cluster,
+        0,
+        "block 127.8.0.1 --for 3s --wait --without-node 3",
+        "live on 2 of 3",
+    )
+    .await;
 
     // One node alone has no quorum.
-    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    cluster.nodes[..2].iter_mut().for_each(|node| node.kill());
     cluster.nodes[0].start();
     eventually("the short block ends", || async {
         (send(&cluster, 0, CUSTOMER, "/.env").await == 404).then_some(())
@@ -197,6 +206,15 @@ async fn a_block_that_would_hit_others_is_refused_and_a_list_is_all_or_nothing()
     )
     .await;
     succeeds(&cluster, 0, "block --list", "shown: 100 of 100001").await;
+    let more = (0..100_000_u32)
+        .map(|number| format!("{}\n", IpAddr::from((0x0c00_0000 + number).to_be_bytes())));
+    cluster.write("more.txt", &String::from_iter(more));
+    fails(
+        &cluster,
+        &format!("block --file {}", file("more.txt")),
+        "at most 200000 blocks",
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

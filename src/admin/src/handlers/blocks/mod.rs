@@ -12,8 +12,7 @@ use itertools::Itertools as _;
 use raftgate_api as api;
 use raftgate_model::block::{Block, BlockId, Order, Target};
 use raftgate_model::limits::TRANSACTION_BYTES_MAX;
-use raftgate_model::{Kind, ResourceKey, State, Stored as _, units};
-use raftgate_table::blocks::{Blocks, CountedBlock};
+use raftgate_model::{Kind, ResourceKey, State, Status, Stored as _, units};
 
 pub(crate) use self::targets::own_proxies;
 use super::invalidations::commit_command;
@@ -81,7 +80,7 @@ pub(crate) async fn block(Admitted(shared, call): Admitted, request: Request) ->
     let may_clean = shared.admin.cluster.is_clock_confirmed();
     let size = 16 * (targets.len() + table.blocks().len());
     let plan = move || {
-        check_room(table.blocks(), &targets, &prefixes)?;
+        check_room(state.status(), &targets, &prefixes)?;
         let ids = Vec::from_iter(
             targets
                 .iter()
@@ -278,32 +277,40 @@ fn owns(client: &Principal, id: &BlockId) -> bool {
     client.scope.is_none() || (!id.prefixes.is_empty() && id.prefixes.iter().all(is_own))
 }
 
-/// Fails if the new blocks would exceed a limit. Teams cannot use up the room of the others.
+/// Fails if the new blocks would exceed a limit. Teams cannot use up the room of the others. It counts the stored
+/// blocks, because the table may lack the latest ones.
 fn check_room(
-    blocks: &Blocks,
+    status: &Status,
     targets: &BTreeSet<Target>,
     prefixes: &[String],
 ) -> Result<(), Problem> {
-    let is_renewed = |id: &BlockId| id.prefixes == prefixes && targets.contains(&id.target);
-    let stays = |block: &&CountedBlock| block.is_active() && !is_renewed(&block.id);
-    let mut counts = [targets.len(); 3];
-    for BlockId {
-        prefixes: other, ..
-    } in blocks.all().filter(stays).map(|block| &block.id)
-    {
-        counts[0] += 1;
-        counts[1] += usize::from(!other.is_empty());
-        counts[2] += usize::from(other == prefixes);
-    }
     let limits = [
         ("the cluster", BLOCKS_MAX),
         ("all teams together", TEAMS_BLOCKS_MAX),
         ("a team", TEAM_BLOCKS_MAX),
     ];
-    let limits = limits
-        .into_iter()
-        .take(if prefixes.is_empty() { 1 } else { 3 });
-    match limits.zip(counts).find(|((_, limit), count)| count > limit) {
+    let limits = &limits[..if prefixes.is_empty() { 1 } else { 3 }];
+    // This saves parsing the blocks.
+    let highest = targets.len() + status.under(Block::PREFIX).count();
+    if limits.iter().all(|(_, limit)| highest <= *limit) {
+        return Ok(());
+    }
+    let is_renewed = |id: &BlockId| id.prefixes == prefixes && targets.contains(&id.target);
+    let active = Block::all(status).filter(|(_, block)| now() < block.until);
+    let mut counts = [targets.len(); 3];
+    for id in active
+        .filter_map(|(id, _)| id.parse().ok())
+        .filter(|id| !is_renewed(id))
+    {
+        counts[0] += 1;
+        counts[1] += usize::from(!id.prefixes.is_empty());
+        counts[2] += usize::from(id.prefixes == prefixes);
+    }
+    match limits
+        .iter()
+        .zip(counts)
+        .find(|((_, limit), count)| count > limit)
+    {
         Some(((owner, limit), _)) => Err(Problem::conflict(format!(
             "{owner} can have at most {limit} blocks; block whole networks, or end some blocks"
         ))),
