@@ -5,7 +5,7 @@
 //! once even if it is resent after a lost response.
 //!
 //! Requests and responses are the structs of [`raftgate_api`]. A command that prints a whole response
-//! requests a [`Value`] instead, which keeps the fields that this version does not know.
+//! requests a [`serde_json::Value`] instead, which keeps the fields that this version does not know.
 
 mod download;
 mod error;
@@ -29,7 +29,7 @@ use reqwest::header::{CONTENT_TYPE, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use crate::arguments::Connection;
@@ -120,7 +120,7 @@ impl<'a> Call<'a> {
 
 /// The result of sending a call to one server.
 enum Attempt {
-    Succeeded(Value),
+    Succeeded(Box<RawValue>),
     Refused(Problem),
     /// The server did not respond, but another one may.
     Unreachable {
@@ -299,10 +299,10 @@ impl Client {
             response => response?,
         };
         self.note_revision(&response);
-        Ok(serde_json::from_value(response)?)
+        Ok(serde_json::from_str(response.get())?)
     }
 
-    async fn response(&self, call: &Call<'_>) -> Result<Value, CallError> {
+    async fn response(&self, call: &Call<'_>) -> Result<Box<RawValue>, CallError> {
         match self.gate.as_ref().filter(|_| ready::applies_to(call)) {
             Some(gate) => Box::pin(self.write_when_ready(call, gate)).await,
             None => Ok(self.first_response(call).await?.1),
@@ -310,7 +310,7 @@ impl Client {
     }
 
     /// Returns the first server that can handle the call, and its response.
-    async fn first_response(&self, call: &Call<'_>) -> Result<(&str, Value), CallError> {
+    async fn first_response(&self, call: &Call<'_>) -> Result<(&str, Box<RawValue>), CallError> {
         let mut unreachable = Vec::new();
         let mut refusal = None;
         let mut may_be_applied = false;
@@ -456,13 +456,17 @@ impl Attempt {
                 "the response is larger than {RESPONSE_BYTES_MAX} bytes"
             )));
         };
-        match serde_json::from_slice(&bytes) {
-            Ok(body) if status.is_success() => Ok(Attempt::Succeeded(body)),
-            Ok(body) => Ok(Attempt::Refused(problem::read(status, &body))),
-            Err(_) => Err(invalid_response(format!(
+        let attempt = if status.is_success() {
+            serde_json::from_slice(&bytes).map(Attempt::Succeeded)
+        } else {
+            serde_json::from_slice(&bytes)
+                .map(|body| Attempt::Refused(problem::read(status, &body)))
+        };
+        attempt.map_err(|_| {
+            invalid_response(format!(
                 "received {status} without a JSON body; is this an admin address?"
-            ))),
-        }
+            ))
+        })
     }
 }
 

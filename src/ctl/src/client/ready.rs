@@ -6,6 +6,7 @@ use itertools::Itertools as _;
 use raftgate_api::{PROBLEM_TYPE_PREFIX, ProbeResults};
 use serde::Deserialize as _;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::{Call, CallError, Client};
@@ -75,7 +76,7 @@ impl Client {
         &self,
         call: &Call<'_>,
         gate: &ReadyGate,
-    ) -> Result<Value, CallError> {
+    ) -> Result<Box<RawValue>, CallError> {
         let separator = if call.path.contains('?') { '&' } else { '?' };
         let query = gate
             .query
@@ -99,7 +100,8 @@ impl Client {
             let mut problem = match client.first_response(&call).await {
                 Ok((_, response)) => {
                     drop(progress);
-                    match ProbeResults::deserialize(&response["ready"]) {
+                    let fields: Value = serde_json::from_str(response.get())?;
+                    match ProbeResults::deserialize(&fields["ready"]) {
                         Ok(probes) if !probes.endpoints.is_empty() => print_ready(&probes),
                         _ => note("the change has no new endpoint to probe"),
                     }

@@ -4,9 +4,27 @@ use std::sync::atomic::Ordering;
 
 use raftgate_api::{EndpointRef, Trial};
 use raftgate_model::Revision;
+use serde::Deserialize;
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use super::Client;
+
+/// The fields by which any response shows a change.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Written {
+    revision: Option<u64>,
+    changed: Value,
+    dry_run: Value,
+    state: Value,
+    results: Option<Vec<Touched>>,
+}
+
+#[derive(Deserialize)]
+struct Touched {
+    revision: Option<u64>,
+}
 
 impl Client {
     /// Returns the last revision that this client has created.
@@ -32,25 +50,22 @@ impl Client {
     }
 
     /// Notes the revision if a response is that of a change of resources, or of a promoted trial.
-    pub(super) fn note_revision(&self, response: &Value) {
-        if let Some(results) = response["results"]
-            .as_array()
-            .filter(|_| response["changed"] == false && response["dryRun"] != true)
-        {
-            let latest = results
-                .iter()
-                .filter_map(|result| result["revision"].as_u64())
-                .max();
-            let latest = latest.or(response["revision"].as_u64());
-            self.repeated
-                .store(latest.unwrap_or_default(), Ordering::Relaxed);
+    pub(super) fn note_revision(&self, response: &RawValue) {
+        let Ok(written) = serde_json::from_str::<Written>(response.get()) else {
+            return;
+        };
+        let results = written.results.filter(|_| written.dry_run != true);
+        if let Some(results) = results.as_ref().filter(|_| written.changed == false) {
+            let latest = results.iter().filter_map(|result| result.revision).max();
+            self.repeated.store(
+                latest.or(written.revision).unwrap_or_default(),
+                Ordering::Relaxed,
+            );
         }
-        let is_write = response["changed"] == true
-            && response["dryRun"] != true
-            && response["results"].is_array();
-        if let Some(revision) = response["revision"]
-            .as_u64()
-            .filter(|_| is_write || response["state"] == "promoted")
+        let is_write = written.changed == true && results.is_some();
+        if let Some(revision) = written
+            .revision
+            .filter(|_| is_write || written.state == "promoted")
         {
             self.written.store(revision, Ordering::Relaxed);
         }

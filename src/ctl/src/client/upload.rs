@@ -114,7 +114,7 @@ impl Client {
         match Attempt::of(server, status, bytes)? {
             Attempt::Succeeded(response) => {
                 self.note_revision(&response);
-                Ok(serde_json::from_value(response)?)
+                Ok(serde_json::from_str(response.get())?)
             }
             Attempt::Refused(problem) => Err(CallError::Refused(problem)),
             Attempt::Unreachable { reason, .. } => Err(CallError::Unreachable(vec![reason])),
