@@ -144,7 +144,7 @@ impl super::Downstream {
         is_able.then(|| &**self.http1.parts.get_or_init(Box::default))
     }
 
-    pub(super) fn bytes_in_parts(&self) -> u64 {
+    pub(crate) fn bytes_in_parts(&self) -> u64 {
         self.http1.parts.get().map_or(0, |parts| parts.bytes())
     }
 }

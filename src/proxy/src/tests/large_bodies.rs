@@ -100,6 +100,7 @@ fn a_file_that_shrinks_ends_the_connection_as_a_failure_without_any_filler() {
         !entries.is_empty()
     });
     assert_eq!(json!(entries[0])["error"], "proxy_internal_error");
+    assert_eq!(json!(entries[0])["bytes"], body.len());
 }
 
 #[test]

@@ -494,6 +494,8 @@ impl Drop for ExchangeRecord {
                 endpoint.note_whole_response();
             }
         } else {
+            // A part of a body counts as soon as it is queued.
+            self.bytes = self.bytes.saturating_sub(connection.bytes_in_parts());
             let counter = worker.recorders.counters.handle(self.labels());
             counter.record_unsuccessful(duration, outcome);
             // The client may have left before the response.
