@@ -271,7 +271,7 @@ core.register_action("response", {"http-res"}, function(t) t.http:res_add_header
         "external-auth": (
             Requests("/1k", 3000, headers=bearer, verify=needs_credential),
             [
-                Raftgate(policy={"externalAuth": {"backendRef": {"name": "auth"}}}),
+                Raftgate(policy={"externalAuth": {"backendRef": {"name": "auth"}, "http": {"pathOverride": "/auth"}}}),
                 Nginx(
                     server="location = /auth { internal; proxy_pass http://auth; proxy_pass_request_body off; }",
                     location="auth_request /auth; proxy_pass http://backend;",
